@@ -19,6 +19,7 @@ COPY Cargo.toml Cargo.lock ./
 COPY bench/Cargo.toml bench/
 COPY chaos/Cargo.toml chaos/
 COPY sim/Cargo.toml sim/
+COPY src/cli/Cargo.toml src/cli/
 COPY src/node/Cargo.toml src/node/
 COPY src/client/Cargo.toml src/client/
 COPY src/health/Cargo.toml src/health/

@@ -31,19 +31,7 @@
 //! needs the client sets `default-features = false`, and then compiles no storage engine, gossip,
 //! command line or Lua.
 
-// The client shares some modules with the server, and uses only a part of each.
-#![cfg_attr(not(feature = "server"), allow(dead_code, unused_imports))]
-#![cfg_attr(internal_docs, allow(missing_docs, rustdoc::private_intra_doc_links))]
-
-// The API.
 #[doc(inline)]
 pub use coterie_client as client;
 #[doc(inline)]
 pub use coterie_proto as proto;
-// The map of the rest, from the top layer down. A module imports only those below it, and ARCHITECTURE.md
-// explains them. Some are public for this workspace's tests and tools, but they are no API.
-
-// The `coterie` command.
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod cli;

@@ -1,4 +1,4 @@
-//! The `coterie` binary: see [`coterie::cli`].
+//! The `coterie` binary: see [`coterie_cli`].
 
 use std::process::ExitCode;
 
@@ -6,5 +6,5 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    coterie::cli::main(env!("COTERIE_BUILD_COMMIT"))
+    coterie_cli::main(env!("COTERIE_BUILD_COMMIT"))
 }

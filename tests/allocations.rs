@@ -53,12 +53,12 @@ fn serve(directory: &Path) -> ExitCode {
             write!(stream.unwrap(), "{}", stats.allocations + stats.reallocations).unwrap();
         }
     });
-    coterie::cli::main("")
+    coterie_cli::main("")
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn check() -> ExitCode {
-    let directory = coterie::cli::harness::cluster::temporary_dir("allocations").unwrap();
+    let directory = coterie_cli::harness::cluster::temporary_dir("allocations").unwrap();
     let program = std::env::current_exe().unwrap();
     let mut workload = Workload::start(&program, directory.path()).await.unwrap();
     let processes = workload.processes();

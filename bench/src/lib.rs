@@ -9,7 +9,7 @@
 //!             stores     starts the servers, and speaks their protocols
 //! ```
 //!
-//! The load itself is that of `coterie bench`, in [`coterie::cli::harness::bench`].
+//! The load itself is that of `coterie bench`, in [`coterie_cli::harness::bench`].
 
 mod cli;
 mod compare;

@@ -10,9 +10,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use coterie::cli::harness::bench::clients::Shape;
-use coterie::cli::harness::load::Measured;
-use coterie::cli::term::{self, ProgressMeter};
+use coterie_cli::harness::bench::clients::Shape;
+use coterie_cli::harness::load::Measured;
+use coterie_cli::term;
+use coterie_cli::term::ProgressMeter;
 
 use crate::stores::target::Target;
 use crate::usage::{self, Tables};

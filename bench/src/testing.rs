@@ -1,8 +1,8 @@
 //! Inputs that several tests share.
 
 use clap::Parser;
-use coterie::cli::bench::BenchArgs;
-use coterie::cli::harness::bench::clients::Shape;
+use coterie_cli::bench::BenchArgs;
+use coterie_cli::harness::bench::clients::Shape;
 
 #[derive(Parser)]
 struct Line {

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::Parser;
-use coterie::cli::harness::cluster::temporary_dir;
+use coterie_cli::harness::cluster::temporary_dir;
 
 use self::workload::{KEYS, Operation, Workload};
 

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use coterie::cli::harness::cluster::{Cluster, Durability, Plan};
 use coterie::client::registers::Step;
 use coterie::client::{Client, Options};
 use coterie::proto::kv_client::KvClient;
 use coterie::proto::registers_client::RegistersClient;
 use coterie::proto::{Consistency, GetRequest, RegisterGetRequest, RegisterSetRequest, SetRequest};
+use coterie_cli::harness::cluster::{Cluster, Durability, Plan};
 use futures_util::future::try_join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;

@@ -10,7 +10,8 @@ use serde_json::json;
 use super::args::Show;
 use super::exit::{self, Exit};
 use super::nodes::{ask_any, client};
-use crate::cli::term::{self, Output};
+use crate::term;
+use crate::term::Output;
 
 /// Accept that data directories may have been rolled back
 #[derive(Args, Debug)]

@@ -15,7 +15,7 @@ pub use super::address_book::address;
 use super::address_book::{AddressBook, Cluster};
 use super::credentials::Credentials;
 use super::exit::{Coded, Exit};
-use crate::cli::term::Output;
+use crate::term::Output;
 
 /// Which nodes to talk to.
 #[derive(Args, Clone, Debug, Default)]

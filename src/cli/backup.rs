@@ -22,7 +22,8 @@ use super::exit::{self, Coded, Exit};
 use super::nodes::ask_any;
 use super::series::{self, IfUnsure};
 use super::{failure, local_path};
-use crate::cli::term::{self, Output, ProgressMeter};
+use crate::term;
+use crate::term::{Output, ProgressMeter};
 
 /// The longest that one call may take. A call that fails is retried until `--timeout`.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);

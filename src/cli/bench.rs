@@ -8,15 +8,17 @@ use serde::Serialize;
 
 use super::args::{self, Consistency, Target};
 use super::exit::{self, Coded, Exit};
-use crate::cli::harness::bench::book::{SEQUENCE_BYTES, Verified};
-use crate::cli::harness::bench::clients::{self, Clients, Shape};
-use crate::cli::harness::bench::conditions::Conditions;
-use crate::cli::harness::bench::link::{Endpoints, Grpc};
-use crate::cli::harness::bench::request::Workload;
-use crate::cli::harness::bench::row::{self, Row};
-use crate::cli::harness::cluster::{Cluster, Durability, Plan, temporary_dir};
-use crate::cli::harness::load::draw::Distribution;
-use crate::cli::term::{self, Output};
+use crate::harness::bench::book::{SEQUENCE_BYTES, Verified};
+use crate::harness::bench::clients::{Clients, Shape};
+use crate::harness::bench::conditions::Conditions;
+use crate::harness::bench::link::{Endpoints, Grpc};
+use crate::harness::bench::request::Workload;
+use crate::harness::bench::row::Row;
+use crate::harness::bench::{clients, row};
+use crate::harness::cluster::{Cluster, Durability, Plan, temporary_dir};
+use crate::harness::load::draw::Distribution;
+use crate::term;
+use crate::term::Output;
 
 /// A local cluster is ready within this.
 pub const READY_WITHIN: Duration = Duration::from_secs(60);

@@ -11,7 +11,8 @@ use serde::Serialize;
 use super::args::Show;
 use super::exit::{self, Coded, Exit};
 use super::nodes::{ask_any, can_stop, client};
-use crate::cli::term::{self, Output};
+use crate::term;
+use crate::term::Output;
 
 /// Check whether a node or zone can stop without any partition losing its quorum
 #[derive(Args, Debug)]

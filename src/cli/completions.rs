@@ -4,7 +4,7 @@ use clap::{Args, Command};
 use clap_complete::{Shell, generate};
 
 use super::exit::Exit;
-use crate::cli::term;
+use crate::term;
 
 /// Generate a shell completion script
 #[derive(Args, Debug)]

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::cli::term;
+use crate::term;
 
 /// Anything but a yes is a no, including the end of the input.
 pub(super) fn confirm(question: &str) -> io::Result<bool> {

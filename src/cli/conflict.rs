@@ -8,8 +8,8 @@ use serde::Serialize;
 
 use super::args;
 use super::exit::Exit;
-use crate::cli::term;
-use crate::cli::transfer::syntax::tsv;
+use crate::term;
+use crate::transfer::syntax::tsv;
 
 /// How much of a conflict an error message quotes.
 const QUOTED_VALUES_MAX: usize = 5;

@@ -14,11 +14,12 @@ use super::args::{self, Consistency, Target};
 use super::exit::{self, Coded, Exit};
 use super::local_path;
 use super::torn::Torn;
-use crate::cli::term::{self, Output};
-use crate::cli::transfer::export::{Discarded, Replace, run, to_file};
-use crate::cli::transfer::format::Format;
-use crate::cli::transfer::partial::Report;
-use crate::cli::transfer::sink::{Form, Loss, Summary, including};
+use crate::term;
+use crate::term::Output;
+use crate::transfer::export::{Discarded, Replace, run, to_file};
+use crate::transfer::format::Format;
+use crate::transfer::partial::Report;
+use crate::transfer::sink::{Form, Loss, Summary, including};
 
 /// Export records to a file
 #[derive(Args, Debug)]

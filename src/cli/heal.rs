@@ -13,7 +13,8 @@ use super::admin_commands::space;
 use super::args::{Show, duration, some_time};
 use super::exit::{self, Exit};
 use super::nodes::{ask_any, client};
-use crate::cli::term::{self, Output};
+use crate::term;
+use crate::term::Output;
 
 /// Show or change when the cluster removes a member that is down
 #[derive(Args, Debug)]

@@ -35,7 +35,7 @@ mod tests {
     use clap::CommandFactory as _;
 
     use super::*;
-    use crate::cli::Cli;
+    use crate::Cli;
 
     #[test]
     fn each_command_is_listed_once_on_a_line_that_fits() {

@@ -8,7 +8,8 @@ use serde::Serialize;
 use super::args::Show;
 use super::exit::{self, Exit};
 use super::nodes::client;
-use crate::cli::term::{self, Output, coarse, now_ms, table};
+use crate::term;
+use crate::term::{Output, coarse, now_ms, table};
 
 /// Show the hints that are waiting for hinted handoff
 #[derive(Args, Debug)]

@@ -12,7 +12,7 @@ use super::name::bytes_of;
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Order and range")]
 #[expect(clippy::struct_excessive_bools, reason = "command-line flags")]
-pub(in crate::cli) struct OrderArgs {
+pub(crate) struct OrderArgs {
     /// Only keys that are greater than or equal to this
     #[arg(long, value_name = "KEY", allow_negative_numbers = true)]
     gte: Option<OsString>,
@@ -30,21 +30,21 @@ pub(in crate::cli) struct OrderArgs {
     reverse: bool,
     /// Print only the names of groups; the bounds then apply to those
     #[arg(long)]
-    pub(in crate::cli) groups: bool,
+    pub(crate) groups: bool,
     /// Continue a sorted scan that --limit ended; the prefix, bounds and direction must be the same
     #[arg(long, value_name = "TOKEN", value_parser = args::base64)]
-    pub(in crate::cli) page_token: Option<Bytes>,
+    pub(crate) page_token: Option<Bytes>,
     /// Sort all keys; every other flag of this section except --unsorted implies it
     #[arg(long)]
     sorted: bool,
     /// List partition by partition, which is several times faster for very many keys
     #[arg(long, conflicts_with_all = ["gte", "gt", "lte", "lt", "reverse", "groups", "page_token", "sorted"])]
-    pub(in crate::cli) unsorted: bool,
+    pub(crate) unsorted: bool,
 }
 
 impl OrderArgs {
     /// `None` if no flag asks for key order.
-    pub(in crate::cli) fn key_order(&self) -> Option<KeyOrder> {
+    pub(crate) fn key_order(&self) -> Option<KeyOrder> {
         let [gte, gt, lte, lt] =
             [&self.gte, &self.gt, &self.lte, &self.lt].map(|it| it.as_ref().map(bytes_of));
         let order = KeyOrder { gte, gt, lte, lt, reverse: self.reverse, groups: self.groups };

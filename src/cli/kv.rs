@@ -20,8 +20,9 @@ use super::key_space::KeySpace;
 use super::name::{Name, NameArgs};
 use super::namesakes::{Holder, Intent, Sought};
 use super::value::value_of;
-use crate::cli::term::{self, Output};
-use crate::cli::transfer::syntax::tsv;
+use crate::term;
+use crate::term::Output;
+use crate::transfer::syntax::tsv;
 
 const UNCHECKED_WARNING: &str = "warning: this write is unchecked: a majority of the key's replicas \
     did not confirm it, so an earlier value may reappear. Write the key again when `coterie status` \

@@ -10,10 +10,11 @@ use serde::Serialize;
 
 use super::exit::{Coded, Exit};
 use super::shutdown;
-use crate::cli::harness::cluster::{
+use crate::harness::cluster::{
     Cluster, Durability, POLL_INTERVAL, Place, Plan, RedisPorts, SecurityFiles,
 };
-use crate::cli::term::{self, Output};
+use crate::term;
+use crate::term::Output;
 
 /// Nodes on one machine find each other in a second or two; recovery of much data takes longer.
 const READY_WITHIN: Duration = Duration::from_secs(120);

@@ -8,7 +8,7 @@ use coterie_base::{KEY_BYTES_MAX, item};
 use coterie_client::{Target, numeric_sort_key};
 
 use super::exit::{Coded, Exit};
-use crate::cli::term;
+use crate::term;
 
 /// A key or an item, as it was typed.
 #[derive(Args, Debug)]
@@ -131,7 +131,7 @@ mod tests {
     #[test]
     fn keys_that_are_none_are_wrong_usage() {
         let error = key_of(&OsString::new()).unwrap_err();
-        assert_eq!(crate::cli::exit::of_error(&error), Exit::Usage);
+        assert_eq!(crate::exit::of_error(&error), Exit::Usage);
         assert!(key_of(&"k".repeat(KEY_BYTES_MAX).into()).is_ok());
         assert!(key_of(&"k".repeat(KEY_BYTES_MAX + 1).into()).is_err());
     }

@@ -16,7 +16,7 @@ use super::exit::{Coded, Exit};
 use super::key_space::KeySpace;
 use super::name::shown_bytes;
 use super::suggestion::Suggestion;
-use crate::cli::term;
+use crate::term;
 
 /// The longest that a look-up delays a command.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -16,7 +16,8 @@ use super::admin_commands::space::{self, OutlookDocument, Space};
 use super::args::Show;
 use super::exit::{self, Coded, Exit};
 use super::nodes::{ask_any, client};
-use crate::cli::term::{self, Output, table};
+use crate::term;
+use crate::term::{Output, table};
 
 /// A change of the ring, in flags.
 #[derive(Args, Clone, Debug, Default)]

@@ -10,7 +10,7 @@ use tonic_health::pb::health_client::HealthClient;
 
 use super::args::{self, Target};
 use super::exit::{Coded, Exit};
-use crate::cli::term;
+use crate::term;
 
 /// Shorter than the timeout of the image's health check, so that Docker records the cause.
 const TIMEOUT: Duration = Duration::from_secs(3);

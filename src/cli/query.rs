@@ -15,7 +15,8 @@ use super::name::{bytes_of, item_key, shown};
 use super::namesakes::{Holder, Intent, Sought, not_found};
 use super::range::{Bound, Paging, SortRange, print_count};
 use super::scan::{Printer, ScanOutput, Shown, note_page_token};
-use crate::cli::term::{self, Output};
+use crate::term;
+use crate::term::Output;
 
 /// List the items of a group, in the order of their sort keys
 #[derive(Args, Debug)]

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::args;
 use super::name::sort_key;
 use super::scan::ScanOutput;
-use crate::cli::term;
+use crate::term;
 
 /// Which items.
 #[derive(Args, Debug)]

@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::exit::{Coded, Exit};
 use super::name::bytes_of;
-use crate::cli::transfer::syntax::ndjson::Line;
+use crate::transfer::syntax::ndjson::Line;
 
 /// The key of a register, and the group and sort key of an item.
 #[derive(Serialize)]

@@ -15,8 +15,9 @@ use serde::Serialize;
 use super::args::{self, Show};
 use super::exit::{self, Exit};
 use super::nodes;
-use crate::cli::term::{self, Output, ProgressMeter};
-use crate::cli::transfer::syntax::ndjson::Line;
+use crate::term;
+use crate::term::{Output, ProgressMeter};
+use crate::transfer::syntax::ndjson::Line;
 
 /// The keys in flight are read in this many batches.
 const BATCHES_MAX: usize = 4;

@@ -35,7 +35,8 @@ use super::local_path;
 use super::name::bytes_of;
 use super::restore_target::{require_delivered_hints, require_new};
 use super::series::{self, IfUnsure};
-use crate::cli::term::{self, Output, ProgressMeter};
+use crate::term;
+use crate::term::{Output, ProgressMeter};
 
 /// The conflicts that the text names. JSON has more.
 const CONFLICTS_SHOWN_MAX: usize = 100;

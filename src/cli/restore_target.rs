@@ -13,7 +13,8 @@ use coterie_proto::StatusResponse;
 use super::backup::wait_for_hints;
 use super::backup_flaws::Accepted;
 use super::exit::{Coded, Exit};
-use crate::cli::term::{self, ProgressMeter};
+use crate::term;
+use crate::term::ProgressMeter;
 
 /// Without a flag, a restore goes into a new cluster, or resumes there. A scan does not show which keys were
 /// deleted, so it cannot find the danger in the backup's own cluster, or after a finished restore.

@@ -10,8 +10,9 @@ use super::args::Show;
 use super::exit::Exit;
 use super::name::{Name, NameArgs};
 use super::nodes::{ask_any, client};
-use crate::cli::term::{self, Output, table, yes_no};
-use crate::cli::transfer::syntax::ndjson::Line;
+use crate::term;
+use crate::term::{Output, table, yes_no};
+use crate::transfer::syntax::ndjson::Line;
 
 /// Show how partitions are distributed across the nodes
 #[derive(Args, Debug)]

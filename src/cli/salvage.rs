@@ -13,7 +13,8 @@ use serde::Serialize;
 use super::backup_summary::Summary;
 use super::exit::{self, Coded, Exit};
 use super::local_path;
-use crate::cli::term::{self, Output, ProgressMeter};
+use crate::term;
+use crate::term::{Output, ProgressMeter};
 
 /// Make a backup from the data directories that survive a lost majority
 #[derive(Args, Debug)]

@@ -17,9 +17,10 @@ use super::exit::{Coded, Exit};
 use super::key_order::OrderArgs;
 use super::key_space::KeySpace;
 use super::namesakes::{not_found, note_on_prefix};
-use crate::cli::term::{self, ProgressMeter};
-use crate::cli::transfer::syntax::ndjson::Line;
-use crate::cli::transfer::syntax::tsv;
+use crate::term;
+use crate::term::ProgressMeter;
+use crate::transfer::syntax::ndjson::Line;
+use crate::transfer::syntax::tsv;
 
 /// How entries are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Default)]
@@ -318,7 +319,7 @@ mod tests {
     use coterie_client::Client;
 
     use super::*;
-    use crate::cli::harness::fake::FakeCluster;
+    use crate::harness::fake::FakeCluster;
 
     async fn printed(
         fake: &FakeCluster,

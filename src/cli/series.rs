@@ -10,7 +10,8 @@ use serde::Serialize;
 
 use super::backup_summary::Summary;
 use super::exit;
-use crate::cli::term::{self, Output};
+use crate::term;
+use crate::term::Output;
 
 /// What to do with a series whose newest backup may be the wrong choice.
 #[derive(Clone, Copy)]

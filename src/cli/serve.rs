@@ -21,8 +21,8 @@ use super::exit::{self, Coded, Exit};
 use super::runtime::on_one_thread;
 use super::settings::Layers;
 use super::{dev, failure, local, shutdown};
-use crate::cli::term;
-use crate::cli::term::Output;
+use crate::term;
+use crate::term::Output;
 
 const FIRST_STEPS: &str = "To try Coterie without a configuration, run one of:
   coterie local          three nodes on this machine

@@ -11,7 +11,8 @@ use serde::Serialize;
 use super::address_book::AddressBook;
 use super::credentials::Credentials;
 use super::exit::{Coded, Exit};
-use crate::cli::term::{self, Output, table};
+use crate::term;
+use crate::term::{Output, table};
 
 /// How long a starting node waits for DNS. Kubernetes caches a pod's record for up to 30 s.
 const DNS_WAIT: Duration = Duration::from_secs(30);

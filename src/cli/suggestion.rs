@@ -4,7 +4,7 @@
 use std::fmt::{self, Write as _};
 
 use super::args::Target;
-use crate::cli::term;
+use crate::term;
 
 /// A command line of `coterie`.
 pub(super) struct Suggestion {

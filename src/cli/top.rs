@@ -21,7 +21,8 @@ use super::args::Show;
 use super::exit::{self, Exit};
 use super::name::bytes_of;
 use super::nodes::{ask_any, client};
-use crate::cli::term::{self, Output, ProgressMeter, table};
+use crate::term;
+use crate::term::{Output, ProgressMeter, table};
 
 /// A longer name loses its middle in a table, because long keys often share their start.
 const NAME_CHARS_MAX: usize = 60;

@@ -1,7 +1,7 @@
 //! Refuses the result of a scan that may show half of a transaction.
 
 use super::exit::Exit;
-use crate::cli::term;
+use crate::term;
 
 /// Why a result may be torn, and whether the user accepts that.
 pub(super) struct Torn<'a> {

@@ -19,7 +19,7 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 
 use super::runtime::on_one_thread;
-use crate::cli::term;
+use crate::term;
 
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const DEFAULT_LABEL: &str = "topology.kubernetes.io/zone";

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::ensure;
-use coterie::cli::harness::load::Operation;
 use coterie::client::{Client, Consistency, ReadOptions, WriteOptions};
+use coterie_cli::harness::load::Operation;
 
 use crate::cluster::Cluster;
 use crate::common::eventually;

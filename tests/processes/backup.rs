@@ -7,9 +7,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
-use coterie::cli::harness::cluster::{Cluster as Launcher, Durability, Plan};
 use coterie::client::{Client, ReadOptions, ScanOptions, SetEntry, WriteOptions};
 use coterie::proto::Sibling;
+use coterie_cli::harness::cluster::{Cluster as Launcher, Durability, Plan};
 
 use crate::cluster::{Cluster, FULL_SIZE, address, directory};
 use crate::common::{assert_says, wait_until};

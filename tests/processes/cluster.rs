@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
-use coterie::cli::harness::cluster::{self as launcher, Durability, Plan, temporary_dir};
-pub use coterie::cli::harness::cluster::{POLL_INTERVAL as LOOK_EVERY, Place};
 use coterie::client::{Client, Options};
 use coterie::proto::StatusResponse;
+use coterie_cli::harness::cluster as launcher;
+use coterie_cli::harness::cluster::{Durability, Plan, temporary_dir};
+pub use coterie_cli::harness::cluster::{POLL_INTERVAL as LOOK_EVERY, Place};
 use tempfile::TempDir;
 
 use crate::common::{PATIENCE, assert_says, eventually, is_free, raise_file_limit};

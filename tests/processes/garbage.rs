@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use bytes::{BufMut, BytesMut};
-use coterie::cli::harness::load::Operation;
+use coterie_cli::harness::load::Operation;
 use coterie_node::peers::frame;
 use coterie_node::peers::frame::PREAMBLE;
 use rand::rngs::StdRng;

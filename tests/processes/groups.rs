@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use coterie::cli::harness::cluster::{Cluster as Launcher, Durability, Plan};
 use coterie::client::{
     BatchOptions, Client, Consistency, Error, Group, Options, Query, ReadOptions, ScanOptions,
     SetEntry, UpdateOptions, WriteOptions,
@@ -15,6 +14,7 @@ use coterie::proto::{
     BatchSetItemsRequest, DeleteRangeRequest, ItemWrite, LocateRequest, QueryRequest,
     RegisterScanRequest, SortRange, StatusResponse,
 };
+use coterie_cli::harness::cluster::{Cluster as Launcher, Durability, Plan};
 
 use crate::cluster::{Cluster, NO_EARLY_HINTS, Threads, address, directory};
 use crate::common::{assert_says, wait_until};

@@ -1,6 +1,6 @@
 //! Only `coterie init` creates a cluster, once.
 
-use coterie::cli::harness::cluster::{Cluster as Launcher, Durability, Plan};
+use coterie_cli::harness::cluster::{Cluster as Launcher, Durability, Plan};
 use serde_json::Value;
 
 use crate::cluster::{

@@ -9,9 +9,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use coterie::cli::harness::load::{self as generator, Operation, Sample, concurrently, latencies};
 use coterie::client::{Client, Consistency, Error, Options, ReadOptions, WriteOptions};
 use coterie::proto::Receipt;
+use coterie_cli::harness::load as generator;
+use coterie_cli::harness::load::{Operation, Sample, concurrently, latencies};
 use futures_util::StreamExt as _;
 
 use crate::cluster::Cluster;

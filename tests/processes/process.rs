@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-pub use coterie::cli::harness::cluster::{Process, Signal};
+pub use coterie_cli::harness::cluster::{Process, Signal};
 
 /// The binary under test.
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_coterie");

@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use coterie::cli::harness::cluster::{Cluster as Launcher, Durability, Plan};
 use coterie::client::registers::{Change, Condition, Register, Registers};
 use coterie::client::{Client, Error, Options};
 use coterie::proto::register_condition::{Counter, Kind};
 use coterie::proto::registers_client::RegistersClient;
 use coterie::proto::{RegisterCondition, RegisterIncrementRequest};
+use coterie_cli::harness::cluster::{Cluster as Launcher, Durability, Plan};
 use futures_util::future::join_all;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;

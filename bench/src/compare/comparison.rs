@@ -1,7 +1,7 @@
 //! How the runs of B relate to those of A.
 
-use coterie::cli::harness::bench::conditions::Conditions;
-use coterie::cli::harness::load::Measured;
+use coterie_cli::harness::bench::conditions::Conditions;
+use coterie_cli::harness::load::Measured;
 use serde::Serialize;
 
 use crate::report::summary::{Figure, Ratio};
@@ -72,7 +72,7 @@ fn promise([a, b]: [&Conditions; 2]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use coterie::cli::harness::bench::request::Workload;
+    use coterie_cli::harness::bench::request::Workload;
 
     use super::*;
     use crate::testing::shape;

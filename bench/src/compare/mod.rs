@@ -9,11 +9,13 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use clap::Args;
-use coterie::cli::bench::BenchArgs;
-use coterie::cli::exit::{self, Coded, Exit};
-use coterie::cli::harness::bench::request::Workload;
-use coterie::cli::harness::bench::row::{self, Row};
-use coterie::cli::term::{self, Output};
+use coterie_cli::bench::BenchArgs;
+use coterie_cli::exit::{Coded, Exit};
+use coterie_cli::harness::bench::request::Workload;
+use coterie_cli::harness::bench::row;
+use coterie_cli::harness::bench::row::Row;
+use coterie_cli::term::Output;
+use coterie_cli::{exit, term};
 
 use self::comparison::Comparison;
 use self::difference::Difference;

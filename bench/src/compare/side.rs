@@ -1,7 +1,7 @@
 //! What a run measures: the servers, the load and the requests.
 
-use coterie::cli::harness::bench::clients::Shape;
-use coterie::cli::harness::bench::request::Workload;
+use coterie_cli::harness::bench::clients::Shape;
+use coterie_cli::harness::bench::request::Workload;
 use coterie_proto::Consistency;
 
 use crate::stores::system::System;

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-use coterie::cli::harness::bench::row;
+use coterie_cli::harness::bench::row;
 
 use super::outcome::Outcome;
 

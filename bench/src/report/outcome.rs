@@ -1,7 +1,7 @@
 //! The result of one workload on one system at one size.
 
-use coterie::cli::harness::bench::row::{rate, time};
-use coterie::cli::harness::load::Measured;
+use coterie_cli::harness::bench::row::{rate, time};
+use coterie_cli::harness::load::Measured;
 use serde::{Deserialize, Serialize};
 
 use super::summary::{Figure, Ratio};

@@ -1,6 +1,6 @@
 //! From runs to figures: the medians of one case, and the ratios between two.
 
-use coterie::cli::harness::load::Measured;
+use coterie_cli::harness::load::Measured;
 use serde::{Deserialize, Serialize};
 
 /// With fewer pairs than this, a ratio is an indication and not a claim.

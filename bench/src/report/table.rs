@@ -1,7 +1,8 @@
 //! Shows outcomes to people.
 
-use coterie::cli::harness::bench::row::{self, Cells, time};
-use coterie::cli::term;
+use coterie_cli::harness::bench::row;
+use coterie_cli::harness::bench::row::{Cells, time};
+use coterie_cli::term;
 
 use super::outcome::{Bound, Compactions, Goal, Outcome};
 use crate::usage::Tables;

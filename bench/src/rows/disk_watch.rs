@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use coterie::cli::harness::cluster::Place;
 use coterie_base::sync::lock;
+use coterie_cli::harness::cluster::Place;
 
 use crate::usage;
 

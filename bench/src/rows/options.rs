@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use coterie::cli::harness::bench::clients::Shape;
+use coterie_cli::harness::bench::clients::Shape;
 
 use crate::size::Size;
 

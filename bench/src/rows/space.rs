@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use coterie::cli::harness::bench::clients::Shape;
-use coterie::cli::harness::bench::request::{Data, Workload};
-use coterie::cli::harness::load::concurrently;
-use coterie::cli::harness::load::draw::Distribution;
-use coterie::cli::term;
+use coterie_cli::harness::bench::clients::Shape;
+use coterie_cli::harness::bench::request::{Data, Workload};
+use coterie_cli::harness::load::concurrently;
+use coterie_cli::harness::load::draw::Distribution;
+use coterie_cli::term;
 use coterie_client::Client;
 use coterie_proto::Consistency;
 use futures_util::StreamExt as _;

@@ -19,11 +19,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use coterie::cli::harness::bench::clients::{FAILED_BATCHES_MAX, Shape};
-use coterie::cli::harness::bench::link::Link as _;
-use coterie::cli::harness::bench::request::Workload;
-use coterie::cli::harness::load::Measured;
-use coterie::cli::term;
+use coterie_cli::harness::bench::clients::{FAILED_BATCHES_MAX, Shape};
+use coterie_cli::harness::bench::link::Link as _;
+use coterie_cli::harness::bench::request::Workload;
+use coterie_cli::harness::load::Measured;
+use coterie_cli::term;
 use coterie_proto::Consistency;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;

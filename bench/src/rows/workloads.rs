@@ -4,10 +4,10 @@ use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use coterie::cli::harness::bench::clients::Shape;
-use coterie::cli::harness::bench::request::Workload;
-use coterie::cli::harness::bench::row;
-use coterie::cli::harness::load::{Done, Measured};
+use coterie_cli::harness::bench::clients::Shape;
+use coterie_cli::harness::bench::request::Workload;
+use coterie_cli::harness::bench::row;
+use coterie_cli::harness::load::{Done, Measured};
 use coterie_client::Client;
 use coterie_proto::Consistency;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -339,7 +339,7 @@ impl Rows<'_> {
         cases: &[Case<'_>],
         run: impl AsyncFnMut(usize) -> anyhow::Result<Measured>,
     ) -> Vec<anyhow::Result<Runs>> {
-        coterie::cli::term::note(format_args!("measuring {title}, {} …", self.size));
+        coterie_cli::term::note(format_args!("measuring {title}, {} …", self.size));
         Series { title, cases, pairs: self.options.pairs, is_strict: false }.run(run).await
     }
 

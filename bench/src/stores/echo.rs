@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use coterie::cli::exit::Exit;
-use coterie::cli::harness::bench::clients::Shape;
-use coterie::cli::harness::bench::link::Endpoints;
-use coterie::cli::harness::cluster::{this_program, threads_of};
-use coterie::cli::{shutdown, term};
+use coterie_cli::exit::Exit;
+use coterie_cli::harness::bench::clients::Shape;
+use coterie_cli::harness::bench::link::Endpoints;
+use coterie_cli::harness::cluster::{this_program, threads_of};
+use coterie_cli::{shutdown, term};
 use coterie_proto as proto;
 use coterie_proto::kv_server::{Kv, KvServer};
 use tokio::io::{AsyncBufReadExt as _, BufReader};

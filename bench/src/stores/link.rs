@@ -1,7 +1,7 @@
 //! One client's way to any of the stores, in that store's protocol.
 
 use bytes::Bytes;
-use coterie::cli::harness::bench::link::{Grpc, Link};
+use coterie_cli::harness::bench::link::{Grpc, Link};
 use coterie_client::{Client, SetEntry};
 use coterie_proto as proto;
 use coterie_proto::Consistency;

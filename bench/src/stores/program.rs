@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use coterie::cli::harness::cluster::this_program;
+use coterie_cli::harness::cluster::this_program;
 
 /// The binary of the nodes: the given one, or the `coterie` beside this program.
 pub fn of_nodes(given: Option<&Path>) -> anyhow::Result<PathBuf> {

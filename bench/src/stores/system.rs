@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use coterie::cli::harness::bench::clients::Shape;
-use coterie::cli::harness::bench::link::{Endpoints, Link as _};
-use coterie::cli::harness::cluster::{Cluster, Durability, POLL_INTERVAL, Place, Plan, Process};
-use coterie::cli::term;
+use coterie_cli::harness::bench::clients::Shape;
+use coterie_cli::harness::bench::link::{Endpoints, Link as _};
+use coterie_cli::harness::cluster::{Cluster, Durability, POLL_INTERVAL, Place, Plan, Process};
+use coterie_cli::term;
 use coterie_client::Connection;
 use coterie_proto::Consistency;
 

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use coterie::cli::harness::bench::clients::{self, Clients, Shape};
-use coterie::cli::harness::bench::link::Endpoints;
-use coterie::cli::harness::bench::request::{Data, Workload};
-use coterie::cli::harness::load::{Done, Measured, Operation};
+use coterie_cli::harness::bench::clients;
+use coterie_cli::harness::bench::clients::{Clients, Shape};
+use coterie_cli::harness::bench::link::Endpoints;
+use coterie_cli::harness::bench::request::{Data, Workload};
+use coterie_cli::harness::load::{Done, Measured, Operation};
 use coterie_client::Client;
 use coterie_proto::Consistency;
 use futures_util::future::BoxFuture;

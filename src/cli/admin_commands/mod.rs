@@ -36,7 +36,8 @@ use super::exit::{self, Coded, Exit};
 use super::failure::{Advised, is_denial};
 use super::nodes::{ask_any, client, impatient};
 use super::plan::{ChangeArgs, PlanDocument, print as print_plan, running_change};
-use crate::cli::term::{self, Output};
+use crate::term;
+use crate::term::Output;
 
 /// A majority of members may have to agree: as long as that is given by the nodes, and a little more.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);

@@ -8,8 +8,8 @@ use anyhow::Context as _;
 use coterie_proto::RingChange;
 use serde::Deserialize;
 
-use crate::cli::exit::{Coded, Exit};
-use crate::cli::plan::{ChangeArgs, ChangeDocument};
+use crate::exit::{Coded, Exit};
+use crate::plan::{ChangeArgs, ChangeDocument};
 
 /// Several times the plan that moves every replica of the largest ring.
 const PLAN_BYTES_MAX: u64 = 64 << 20;

@@ -9,9 +9,10 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 use tonic::Code;
 
-use crate::cli::exit::{Coded, Exit};
-use crate::cli::failure::Advised;
-use crate::cli::term::{self, table};
+use crate::exit::{Coded, Exit};
+use crate::failure::Advised;
+use crate::term;
+use crate::term::table;
 
 #[derive(Args, Debug)]
 pub(super) struct SpaceArgs {
@@ -22,11 +23,11 @@ pub(super) struct SpaceArgs {
 
 /// What a change would do to the disks.
 #[derive(Default)]
-pub(in crate::cli) struct Space(OutlookResponse);
+pub(crate) struct Space(OutlookResponse);
 
 /// One node's expected disk use, for programs.
 #[derive(Serialize)]
-pub(in crate::cli) struct OutlookDocument {
+pub(crate) struct OutlookDocument {
     name: String,
     #[serde(flatten)]
     now: DiskDocument,
@@ -74,14 +75,14 @@ impl SpaceArgs {
 }
 
 /// What the node at `address` says about disk space and healing. It is empty without an answer.
-pub(in crate::cli) async fn capacity(client: &Client, address: &str) -> Capacity {
+pub(crate) async fn capacity(client: &Client, address: &str) -> Capacity {
     client.health(address).await.ok().and_then(|it| it.capacity).unwrap_or_default()
 }
 
 impl Space {
     /// # Errors
     /// If the node at `address` does not answer.
-    pub(in crate::cli) async fn ask(
+    pub(crate) async fn ask(
         client: &Client,
         address: &str,
         proposal: OutlookRequest,
@@ -92,17 +93,17 @@ impl Space {
     }
 
     /// Whether [`Self::ask`] failed because the node's release has no such call.
-    pub(in crate::cli) fn is_unsupported(error: &Error) -> bool {
+    pub(crate) fn is_unsupported(error: &Error) -> bool {
         error.is_an_answer() && error.code() == Code::Unimplemented
     }
 
     /// What would let a refused change pass.
-    pub(in crate::cli) fn advice(&self) -> &[Advice] {
+    pub(crate) fn advice(&self) -> &[Advice] {
         self.0.advice.as_slice()
     }
 
     /// Why the change is refused.
-    pub(in crate::cli) fn refusal(&self) -> Option<String> {
+    pub(crate) fn refusal(&self) -> Option<String> {
         let reasons: Vec<String> =
             self.0.disks.iter().filter_map(|it| it.refusal.clone()).collect();
         let why = if !reasons.is_empty() {
@@ -118,7 +119,7 @@ impl Space {
         Some(format!("{why}. To proceed anyway, pass --ignore-disk-space"))
     }
 
-    pub(in crate::cli) fn documents(&self) -> Vec<OutlookDocument> {
+    pub(crate) fn documents(&self) -> Vec<OutlookDocument> {
         let document = |it: &DiskOutlook| OutlookDocument {
             name: it.name.clone(),
             now: it.now.unwrap_or_default().into(),
@@ -135,7 +136,7 @@ impl Space {
     ///
     /// # Errors
     /// If standard output is closed.
-    pub(in crate::cli) fn print(&self) -> anyhow::Result<()> {
+    pub(crate) fn print(&self) -> anyhow::Result<()> {
         if self.0.disks.is_empty() {
             return Ok(());
         }

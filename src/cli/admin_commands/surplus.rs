@@ -2,7 +2,7 @@
 
 use coterie_proto::{MemberStatus, StatusResponse};
 
-use crate::cli::exit::{Coded, Exit};
+use crate::exit::{Coded, Exit};
 
 /// The names `PREFIX-N` whose ordinal `N` is at least `first`.
 pub(super) struct Surplus<'a> {

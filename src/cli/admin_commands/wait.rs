@@ -10,10 +10,10 @@ use coterie_proto::{
     Capacity, CollectRequest, GaveWay, MemberStatus, RingResponse, StatusResponse,
 };
 
-use crate::cli::args;
-use crate::cli::exit::{Coded, Exit};
-use crate::cli::nodes::{ask_any, health};
-use crate::cli::term::{self, Output};
+use crate::exit::{Coded, Exit};
+use crate::nodes::{ask_any, health};
+use crate::term::Output;
+use crate::{args, term};
 
 /// Between two looks.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(500);

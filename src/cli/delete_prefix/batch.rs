@@ -5,7 +5,7 @@ use coterie_client::registers::{Condition, Registers};
 use coterie_client::{Client, Error, SetEntry};
 use futures_util::future::join_all;
 
-use crate::cli::key_space::{KeySpace, Seen};
+use crate::key_space::{KeySpace, Seen};
 
 /// Registers have no batches, so this many are deleted at a time.
 const REGISTERS_IN_FLIGHT: usize = 64;

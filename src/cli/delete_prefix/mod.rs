@@ -27,7 +27,8 @@ use super::key_space::{KeySpace, Seen};
 use super::name::{bytes_of, shown_whole};
 use super::shutdown::Signals;
 use super::suggestion::Suggestion;
-use crate::cli::term::{self, Output, ProgressMeter};
+use crate::term;
+use crate::term::{Output, ProgressMeter};
 
 /// The deletes that share one timeout.
 const BATCH_KEYS: usize = 1024;

@@ -5,7 +5,7 @@ use std::io::{self, BufRead as _, BufReader, BufWriter, Read, Seek as _, Write a
 use bytes::Bytes;
 use tempfile::SpooledTempFile;
 
-use crate::cli::key_space::Seen;
+use crate::key_space::Seen;
 
 /// Enough for about 300,000 short keys, so that most deletes need no disk.
 const MEMORY_BYTES_MAX: usize = 32 << 20;

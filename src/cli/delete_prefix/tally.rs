@@ -4,9 +4,9 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::cli::key_space::KeySpace;
-use crate::cli::name::shown_whole;
-use crate::cli::term;
+use crate::key_space::KeySpace;
+use crate::name::shown_whole;
+use crate::term;
 
 /// A few names show whether the prefix matches what the user has in mind.
 const EXAMPLES_MAX: usize = 3;

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::cli::harness::cluster::Plan;
-use crate::cli::harness::demo::counters::Count;
-use crate::cli::harness::demo::plain::Tally;
-use crate::cli::harness::demo::report::{PHASES, Report};
-use crate::cli::harness::load::{Latencies, Measured};
+use crate::harness::cluster::Plan;
+use crate::harness::demo::counters::Count;
+use crate::harness::demo::plain::Tally;
+use crate::harness::demo::report::{PHASES, Report};
+use crate::harness::load::{Latencies, Measured};
 
 /// Times are in milliseconds, latencies in microseconds.
 #[derive(Debug, Serialize)]

@@ -8,10 +8,12 @@ use document::Document;
 
 use super::exit::{self, Coded, Exit};
 use super::{local, shutdown};
-use crate::cli::harness::cluster::{Cluster, Durability, Plan, temporary_dir};
-use crate::cli::harness::demo::report::Outcome;
-use crate::cli::harness::demo::run::{self, Scenario};
-use crate::cli::term::{self, Output};
+use crate::harness::cluster::{Cluster, Durability, Plan, temporary_dir};
+use crate::harness::demo::report::Outcome;
+use crate::harness::demo::run;
+use crate::harness::demo::run::Scenario;
+use crate::term;
+use crate::term::Output;
 
 /// Kill nodes of a temporary cluster under load, and verify that no write is lost
 #[derive(Args, Debug)]

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::cli::harness::cluster::Plan;
-use crate::cli::harness::demo::counters::Count;
-use crate::cli::harness::demo::plain::Tally;
-use crate::cli::harness::demo::report::{Outage, Outcome, PHASES, Report};
-use crate::cli::harness::demo::verify::testimony;
-use crate::cli::harness::load::Measured;
-use crate::cli::term;
+use crate::harness::cluster::Plan;
+use crate::harness::demo::counters::Count;
+use crate::harness::demo::plain::Tally;
+use crate::harness::demo::report::{Outage, Outcome, PHASES, Report};
+use crate::harness::demo::verify::testimony;
+use crate::harness::load::Measured;
+use crate::term;
 
 /// Lost keys that are shown one by one; all are counted.
 const SHOWN_MAX: usize = 5;
@@ -258,8 +258,8 @@ fn describe(report: &Report, key: &[u8], nodes: &[usize]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::harness::cluster::Durability;
-    use crate::cli::harness::verdict::WriteVerdict;
+    use crate::harness::cluster::Durability;
+    use crate::harness::verdict::WriteVerdict;
 
     fn plan() -> Plan {
         Plan::new(5, "dir".into(), 7400, Durability::Fsync).unwrap()
@@ -316,7 +316,7 @@ mod tests {
     #[test]
     fn programs_are_told_the_same_verdict() {
         let report = Report { phases: vec![Measured::default(); 3], ..Report::default() };
-        let document = crate::cli::demo::document::Document::of(&report, &plan());
+        let document = crate::demo::document::Document::of(&report, &plan());
         let document = serde_json::to_value(document).unwrap();
         assert_eq!(document["verdict"], "nothing lost");
         assert_eq!(document["phases"][1]["name"], "during");

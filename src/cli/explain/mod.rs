@@ -20,7 +20,7 @@ use super::exit::Exit;
 use super::name::NameArgs;
 use super::nodes::client;
 use super::ring::locate_by;
-use crate::cli::term::Output;
+use crate::term::Output;
 
 /// Compare the replicas of a key and show which are stale
 #[derive(Args, Debug)]

@@ -6,12 +6,13 @@ use coterie_client::Client;
 use coterie_health::explain::register::{Explanation, RegisterCopyState, Replica};
 
 use super::show::{self, expiry};
-use crate::cli::args::Show;
-use crate::cli::exit::Exit;
-use crate::cli::name::NameArgs;
-use crate::cli::nodes::{ask_any, client};
-use crate::cli::register_name::{NameDocument, register_key};
-use crate::cli::term::{self, Output};
+use crate::args::Show;
+use crate::exit::Exit;
+use crate::name::NameArgs;
+use crate::nodes::{ask_any, client};
+use crate::register_name::{NameDocument, register_key};
+use crate::term;
+use crate::term::Output;
 
 pub(super) async fn explain(database: u8, name: &NameArgs, show: &Show) -> anyhow::Result<Exit> {
     let name = register_key(&name.key, name.sort()?)?;

@@ -8,9 +8,9 @@ use coterie_health::explain::judge::{CopyState, Findings, KeyVerdict};
 use coterie_proto::LocateResponse;
 use serde::Serialize;
 
-use crate::cli::term;
-use crate::cli::term::{coarse, now_ms, table};
-use crate::cli::transfer::syntax::ndjson::Line;
+use crate::term;
+use crate::term::{coarse, now_ms, table};
+use crate::transfer::syntax::ndjson::Line;
 
 #[derive(Serialize)]
 struct Keyed<K, T> {

@@ -14,15 +14,16 @@ use clap::Args;
 use coterie_client::{Error as CallError, Options};
 
 use self::redis_options::RedisOptions;
-use crate::cli::args::{self, Consistency, Target};
-use crate::cli::exit::{self, Coded, Exit};
-use crate::cli::term::{self, Output};
-use crate::cli::transfer::clock::Clock;
-use crate::cli::transfer::import::{Mode, Summary, run};
-use crate::cli::transfer::options::InputOptions;
-use crate::cli::transfer::read::Reader;
-use crate::cli::transfer::source::Source;
-use crate::cli::transfer::{dry_run, redis};
+use crate::args::{Consistency, Target};
+use crate::exit::{Coded, Exit};
+use crate::term::Output;
+use crate::transfer::clock::Clock;
+use crate::transfer::import::{Mode, Summary, run};
+use crate::transfer::options::InputOptions;
+use crate::transfer::read::Reader;
+use crate::transfer::source::Source;
+use crate::transfer::{dry_run, redis};
+use crate::{args, exit, term};
 
 /// Import records from a file, or from a Redis server
 #[derive(Args, Debug)]

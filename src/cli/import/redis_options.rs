@@ -9,8 +9,8 @@ use coterie_client::security::{Identity, Roots};
 use coterie_node::security;
 use rustls::ClientConfig;
 
-use crate::cli::exit::{Coded, Exit};
-use crate::cli::transfer::redis::{PASSWORD_VARIABLE, Server, Url};
+use crate::exit::{Coded, Exit};
+use crate::transfer::redis::{PASSWORD_VARIABLE, Server, Url};
 
 const HEADING: &str = "Redis";
 

@@ -1,10 +1,10 @@
 //! The text that `coterie import` prints at its end.
 
-use crate::cli::term;
-use crate::cli::transfer::dry_run::Report;
-use crate::cli::transfer::import::Summary;
-use crate::cli::transfer::sink::including;
-use crate::cli::transfer::skipped::Skipped;
+use crate::term;
+use crate::transfer::dry_run::Report;
+use crate::transfer::import::Summary;
+use crate::transfer::sink::including;
+use crate::transfer::skipped::Skipped;
 
 /// The differences that `--verify` prints. Its JSON has more.
 const DIFFERENCES_SHOWN_MAX: usize = 100;

@@ -8,15 +8,15 @@ use clap::{Args, Subcommand};
 use coterie_client::Options;
 use coterie_client::registers::{Condition, Group, Registers};
 
-use crate::cli::args::{self, Target};
-use crate::cli::delete_prefix::PrefixArgs;
-use crate::cli::key_order::OrderArgs;
-use crate::cli::name;
-use crate::cli::namesakes::{Holder, Intent, Sought};
-use crate::cli::range::{Paging, SortRange};
-use crate::cli::register_name::{item_key, register_key};
-use crate::cli::scan::ScanOutput;
-use crate::cli::term::Output;
+use crate::args::Target;
+use crate::delete_prefix::PrefixArgs;
+use crate::key_order::OrderArgs;
+use crate::namesakes::{Holder, Intent, Sought};
+use crate::range::{Paging, SortRange};
+use crate::register_name::{item_key, register_key};
+use crate::scan::ScanOutput;
+use crate::term::Output;
+use crate::{args, name};
 
 /// The conditions that exclude all others.
 const CONDITION: &str = "one-condition";

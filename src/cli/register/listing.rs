@@ -6,7 +6,7 @@ use bytes::Bytes;
 use coterie_base::text::text_or_base64;
 use serde::Serialize;
 
-use crate::cli::register_name::NameDocument;
+use crate::register_name::NameDocument;
 
 /// A register that was found.
 pub(super) struct Listed<'a> {

@@ -13,7 +13,7 @@ use super::args::LockArgs;
 use super::descendants::{Descendants, pid_of};
 use super::output::{CONDITION_FAILED, LOCK_LOST, cannot};
 use super::supervise::{self, code_of, handle};
-use crate::cli::term;
+use crate::term;
 
 /// A command has a sixth of the TTL between SIGTERM and SIGKILL, and at most this.
 const GRACE_MAX: Duration = Duration::from_secs(10);

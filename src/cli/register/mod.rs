@@ -28,7 +28,8 @@ use super::exit::{self, Exit};
 use super::key_space::KeySpace;
 use super::namesakes::Intent;
 use super::value::value_of;
-use crate::cli::term::{self, Output};
+use crate::term;
+use crate::term::Output;
 
 /// Runs the command.
 ///

@@ -6,7 +6,7 @@ use coterie_client::registers::{Outcome, Register};
 use serde::Serialize;
 
 use super::args::Subject;
-use crate::cli::term;
+use crate::term;
 
 /// The exit code if a condition did not hold, a lock stayed taken or a watch saw no change.
 pub(super) const CONDITION_FAILED: u8 = 6;

@@ -10,14 +10,15 @@ use serde_json::json;
 
 use super::args::{DeleteRangeArgs, QueryArgs};
 use super::listing::Listed;
-use crate::cli::args::to_base64;
-use crate::cli::exit::{self, Coded, Exit};
-use crate::cli::namesakes::not_found;
-use crate::cli::range::{Bound, print_count};
-use crate::cli::register_name::item_key;
-use crate::cli::scan::{ScanOutput, note_page_token};
-use crate::cli::term::{self, Output};
-use crate::cli::transfer::syntax::tsv;
+use crate::args::to_base64;
+use crate::exit::{Coded, Exit};
+use crate::namesakes::not_found;
+use crate::range::{Bound, print_count};
+use crate::register_name::item_key;
+use crate::scan::{ScanOutput, note_page_token};
+use crate::term::Output;
+use crate::transfer::syntax::tsv;
+use crate::{exit, term};
 
 pub(super) async fn query(args: &QueryArgs) -> anyhow::Result<ExitCode> {
     let group = args.group.open()?;

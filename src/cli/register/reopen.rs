@@ -9,10 +9,10 @@ use coterie_protocol::model::register::ClosedUnit;
 use serde_json::json;
 
 use super::args::ReopenArgs;
-use crate::cli::exit::{self, Coded, Exit};
-use crate::cli::name;
-use crate::cli::register_name::item_key;
-use crate::cli::term::{self, Output};
+use crate::exit::{Coded, Exit};
+use crate::register_name::item_key;
+use crate::term::Output;
+use crate::{exit, name, term};
 
 pub(super) async fn reopen(args: &ReopenArgs) -> anyhow::Result<ExitCode> {
     let (noun, tag) =

@@ -9,14 +9,14 @@ use coterie_client::registers::Entry;
 
 use super::args::ScanArgs;
 use super::listing::Listed;
-use crate::cli::exit::Exit;
-use crate::cli::key_space::KeySpace;
-use crate::cli::name::bytes_of;
-use crate::cli::namesakes::{not_found, note_on_prefix};
-use crate::cli::scan::{ScanOutput, note_page_token, print_group};
-use crate::cli::term;
-use crate::cli::torn::Torn;
-use crate::cli::transfer::syntax::tsv;
+use crate::exit::Exit;
+use crate::key_space::KeySpace;
+use crate::name::bytes_of;
+use crate::namesakes::{not_found, note_on_prefix};
+use crate::scan::{ScanOutput, note_page_token, print_group};
+use crate::term;
+use crate::torn::Torn;
+use crate::transfer::syntax::tsv;
 
 pub(super) async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
     let client = args.target.client(Options { timeout: args.timeout, ..Options::default() })?;

@@ -17,10 +17,10 @@ use serde_json::value::RawValue;
 use super::args::bounds;
 use super::output::Verb;
 use super::query::range_of;
-use crate::cli::args;
-use crate::cli::name::shown_bytes;
-use crate::cli::range::Bound;
-use crate::cli::transfer::syntax::Fields;
+use crate::args;
+use crate::name::shown_bytes;
+use crate::range::Bound;
+use crate::transfer::syntax::Fields;
 
 /// Programs such as jq round a JSON number from this size on.
 const INEXACT_MIN: u64 = 1 << 53;

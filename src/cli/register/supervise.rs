@@ -18,7 +18,7 @@ use tokio::signal::unix::{self, SignalKind};
 
 use super::args::{LockArgs, SuperviseArgs};
 use super::descendants::{Descendants, pid_of};
-use crate::cli::name::shown;
+use crate::name::shown;
 
 /// How often the supervisor checks that the lock's holder still runs.
 const CHECK_EVERY: Duration = Duration::from_millis(50);

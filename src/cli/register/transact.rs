@@ -13,10 +13,11 @@ use serde::Serialize;
 use super::args::TransactArgs;
 use super::output::{CONDITION_FAILED, Document, Verb, version_of};
 use super::steps::{self, ParsedStep};
-use crate::cli::exit::{self, Coded, Exit};
-use crate::cli::name::shown_bytes;
-use crate::cli::term::{self, Output};
-use crate::cli::transfer::syntax::tsv;
+use crate::exit::{Coded, Exit};
+use crate::name::shown_bytes;
+use crate::term::Output;
+use crate::transfer::syntax::tsv;
+use crate::{exit, term};
 
 /// The largest transaction fits, even if JSON spends six characters on each of its bytes.
 const INPUT_BYTES_MAX: u64 = 64 << 20;

@@ -10,10 +10,10 @@ use tokio::process::Command;
 
 use super::args::UpdateArgs;
 use super::output::{Document, print_written, version_of, write_failed};
-use crate::cli::exit::Exit;
-use crate::cli::name::shown;
-use crate::cli::term::{self, Output};
-use crate::cli::value;
+use crate::exit::Exit;
+use crate::name::shown;
+use crate::term::Output;
+use crate::{term, value};
 
 pub(super) async fn update(args: &UpdateArgs) -> anyhow::Result<ExitCode> {
     let subject = &args.common.subject;

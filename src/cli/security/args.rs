@@ -7,8 +7,8 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use coterie_node::config::SECURITY_DIR;
 use coterie_node::security::{CertificateOptions, Step, Target};
 
-use crate::cli::args::some_time;
-use crate::cli::term::Output;
+use crate::args::some_time;
+use crate::term::Output;
 
 /// The most nodes that `--nodes` may count.
 const NODES_MAX: usize = 1000;

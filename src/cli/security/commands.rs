@@ -9,9 +9,10 @@ use coterie_node::security::{
 };
 
 use super::args::{Command, Revoke, SecurityArgs};
-use crate::cli::confirm::confirm;
-use crate::cli::exit::Exit;
-use crate::cli::term::{self, Output};
+use crate::confirm::confirm;
+use crate::exit::Exit;
+use crate::term;
+use crate::term::Output;
 
 const COPY_ACCESS: &str = "It applies on each node that has the updated access.toml.";
 

@@ -17,7 +17,8 @@ use serde::Serialize;
 use super::args::{self, Show};
 use super::exit::{self, Exit};
 use super::nodes::{self, ask_any, client};
-use crate::cli::term::{self, Output, coarse, table, yes_no};
+use crate::term;
+use crate::term::{Output, coarse, table, yes_no};
 
 /// Between two looks, where someone waits for the cluster to be well.
 const LOOK_EVERY: Duration = Duration::from_millis(500);

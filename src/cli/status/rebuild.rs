@@ -4,7 +4,8 @@ use std::fmt::Display;
 
 use coterie_proto::StatusResponse;
 
-use crate::cli::term::{self, ProgressMeter};
+use crate::term;
+use crate::term::ProgressMeter;
 
 /// Lost partitions of all nodes together, from when most of them were left.
 #[derive(Default)]

@@ -87,8 +87,8 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::cli::transfer::read::Reader;
-    use crate::cli::transfer::source::Source as _;
+    use crate::transfer::read::Reader;
+    use crate::transfer::source::Source as _;
 
     #[derive(Parser)]
     struct Flags {

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::cli::term;
+use crate::term;
 
 /// One reading of the cluster's time, advanced by the monotonic clock. The default reads the local wall clock
 /// instead, for a dry run, which has no cluster.

@@ -10,7 +10,8 @@ use super::record::{LineError, Record, SourcePosition};
 use super::sink::is_zero;
 use super::source::{Remarks, Source};
 use super::syntax::ndjson::Line;
-use crate::cli::term::{self, ProgressMeter};
+use crate::term;
+use crate::term::ProgressMeter;
 
 /// Records that are shown, and failures that are named. All are counted.
 const SHOWN_MAX: usize = 10;

@@ -14,7 +14,8 @@ use flate2::write::GzEncoder;
 
 use super::format;
 use super::sink::{Form, Sink, Summary};
-use crate::cli::term::{self, ProgressMeter};
+use crate::term;
+use crate::term::ProgressMeter;
 
 /// Walks that fail this often in a row, without a page between, are given up.
 const FAILURES_MAX: u32 = 5;
@@ -186,12 +187,13 @@ mod tests {
     use coterie_client::{Client, Options, ScanOptions};
 
     use super::*;
-    use crate::cli::harness::fake::FakeCluster;
-    use crate::cli::transfer::format::Format;
-    use crate::cli::transfer::import::{self, Mode};
-    use crate::cli::transfer::options::InputOptions;
-    use crate::cli::transfer::read::Reader;
-    use crate::cli::transfer::record::Record;
+    use crate::harness::fake::FakeCluster;
+    use crate::transfer::format::Format;
+    use crate::transfer::import;
+    use crate::transfer::import::Mode;
+    use crate::transfer::options::InputOptions;
+    use crate::transfer::read::Reader;
+    use crate::transfer::record::Record;
 
     #[tokio::test]
     async fn the_sorted_export_of_what_was_imported_is_the_sorted_input() {

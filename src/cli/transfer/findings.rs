@@ -7,7 +7,7 @@ use super::options::InputOptions;
 use super::record::{LISTED_MAX, SourcePosition, list};
 use super::sort_order::SortColumns;
 use super::source::Remarks;
-use crate::cli::term;
+use crate::term;
 
 pub const ACCEPT_GAP: &str = "to accept that, use --allow-incomplete";
 const ACCEPT_LOSS: &str = "to accept the loss, use --allow-repeated-keys";

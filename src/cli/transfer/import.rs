@@ -36,7 +36,7 @@ pub use self::tally::{Mode, Summary};
 use super::batches::Batches;
 use super::record::SourcePosition;
 use super::source::{Remarks, Source};
-use crate::cli::term::ProgressMeter;
+use crate::term::ProgressMeter;
 
 /// Batches under way at a time. The client's window decides how much of them is in flight.
 const BATCHES_MAX: usize = 8;

@@ -7,7 +7,7 @@ use coterie_client::Gaps;
 use coterie_node::backup::ranges;
 use serde::Serialize;
 
-use crate::cli::term;
+use crate::term;
 
 /// How much of the ring a finished export covers.
 #[derive(Debug, PartialEq, Eq, Serialize)]

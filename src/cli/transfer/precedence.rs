@@ -89,7 +89,7 @@ mod tests {
     use coterie_protocol::model::register::Kind;
 
     use super::*;
-    use crate::cli::transfer::record::Register;
+    use crate::transfer::record::Register;
 
     #[test]
     fn a_repeat_of_a_key_that_is_not_remembered_passes_for_a_first_record() {

@@ -175,7 +175,7 @@ impl fmt::Display for SourcePosition {
             return write!(f, "database {database}");
         }
         if let Some(file) = self.file {
-            write!(f, "{}, ", crate::cli::term::shown(file.as_bytes()))?;
+            write!(f, "{}, ", crate::term::shown(file.as_bytes()))?;
         }
         write!(f, "line {}", self.line)?;
         self.element.map_or(Ok(()), |element| write!(f, ", element {element}"))
@@ -238,7 +238,7 @@ pub(super) fn check_item(item: &ItemName, given: &[Option<Vec<u8>>; 2]) -> Resul
 /// Names a key in a message.
 pub fn key_label(key: &[u8]) -> String {
     let more = if key.len() > LABEL_BYTES_MAX { "…" } else { "" };
-    format!("key `{}{more}`", crate::cli::term::shown(&key[..key.len().min(LABEL_BYTES_MAX)]))
+    format!("key `{}{more}`", crate::term::shown(&key[..key.len().min(LABEL_BYTES_MAX)]))
 }
 
 /// The start of some input in backticks, for a message.
@@ -246,7 +246,7 @@ pub fn excerpt(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(4 * EXCERPT_CHARS_MAX + 1)]);
     let start: String = text.chars().take(EXCERPT_CHARS_MAX).collect();
     let more = if start.len() < text.len() { "…" } else { "" };
-    format!("`{}{more}`", crate::cli::term::shown(start.as_bytes()))
+    format!("`{}{more}`", crate::term::shown(start.as_bytes()))
 }
 
 /// The first few names of columns or fields, for a message.

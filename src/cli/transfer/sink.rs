@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::format::Format;
 use super::record::{Record, Register, Sibling, key_label};
 use super::syntax::spreadsheet;
-use crate::cli::term;
+use crate::term;
 
 /// What CSV and TSV cannot hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -6,7 +6,7 @@ use coterie_base::SmallMap;
 use coterie_protocol::model::register::RegisterKey;
 use serde::Serialize;
 
-use crate::cli::term;
+use crate::term;
 
 /// Oversized keys that are named. All are counted.
 const NAMED_MAX: usize = 10;

@@ -23,7 +23,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use coterie::cli::harness::cluster::Place;
+use coterie_cli::harness::cluster::Place;
 
 use self::client::{CLOSED, Redis};
 use crate::cluster::{Cluster, http_get, until_logged};

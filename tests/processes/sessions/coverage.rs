@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use clap::CommandFactory as _;
-use coterie::cli::Cli;
+use coterie_cli::Cli;
 
 /// What has no session, and why.
 const ELSEWHERE: &[(&str, Kind, &str)] = &[

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coterie::cli::harness::cluster::{Cluster, Durability, Plan};
+use coterie_cli::harness::cluster::{Cluster, Durability, Plan};
 
 use super::session::{Session, free_port};
 use crate::cluster::{address, directory};

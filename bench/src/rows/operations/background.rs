@@ -7,8 +7,8 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use coterie::cli::harness::bench::clients::Shape;
-use coterie::cli::harness::cluster::Signal;
+use coterie_cli::harness::bench::clients::Shape;
+use coterie_cli::harness::cluster::Signal;
 use tokio::time::sleep;
 
 use super::lab::{self, Lab, MIB, PATIENCE, SMALLEST_BUDGET};

@@ -4,9 +4,9 @@
 
 use anyhow::ensure;
 use bytes::Bytes;
-use coterie::cli::harness::bench::clients::Shape;
-use coterie::cli::harness::bench::link::Link as _;
-use coterie::cli::harness::load::{Done, concurrently};
+use coterie_cli::harness::bench::clients::Shape;
+use coterie_cli::harness::bench::link::Link as _;
+use coterie_cli::harness::load::{Done, concurrently};
 use coterie_client::{BatchOptions, Client, Query, SetEntry};
 use futures_util::TryStreamExt as _;
 

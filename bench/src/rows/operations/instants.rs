@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use coterie::cli::harness::load::{Done, concurrently};
+use coterie_cli::harness::load::{Done, concurrently};
 use coterie_client::registers::{Group, Query, Step};
 use futures_util::TryStreamExt as _;
 

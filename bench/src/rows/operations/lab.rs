@@ -4,10 +4,10 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use coterie::cli::harness::bench::clients::Shape;
-use coterie::cli::harness::bench::request::{Data, Requests, Workload};
-use coterie::cli::harness::cluster::{Cluster, POLL_INTERVAL, Signal};
-use coterie::cli::harness::load::{Done, Load, Sample};
+use coterie_cli::harness::bench::clients::Shape;
+use coterie_cli::harness::bench::request::{Data, Requests, Workload};
+use coterie_cli::harness::cluster::{Cluster, POLL_INTERVAL, Signal};
+use coterie_cli::harness::load::{Done, Load, Sample};
 use coterie_client::{Client, Options};
 use coterie_proto::{Consistency, StatusResponse};
 use tokio::process::Command;

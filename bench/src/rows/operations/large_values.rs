@@ -1,7 +1,7 @@
 //! What large values cost the requests that do not ask for them, and how often bulk reads load them.
 
-use coterie::cli::harness::bench::request::{LARGE_ONE_IN, Workload};
-use coterie::cli::harness::load::concurrently;
+use coterie_cli::harness::bench::request::{LARGE_ONE_IN, Workload};
+use coterie_cli::harness::load::concurrently;
 use coterie_client::Client;
 use coterie_proto::Consistency;
 use futures_util::TryStreamExt as _;

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use coterie::cli::harness::bench::clients::Shape;
-use coterie::cli::harness::bench::link::Link as _;
-use coterie::cli::harness::bench::request::Workload;
-use coterie::cli::harness::cluster::Signal;
-use coterie::cli::harness::load::{Done, Load, Operation as _};
-use coterie::cli::term;
+use coterie_cli::harness::bench::clients::Shape;
+use coterie_cli::harness::bench::link::Link as _;
+use coterie_cli::harness::bench::request::Workload;
+use coterie_cli::harness::cluster::Signal;
+use coterie_cli::harness::load::{Done, Load, Operation as _};
+use coterie_cli::term;
 use coterie_proto::Consistency::Quorum;
 use tokio::time::sleep;
 

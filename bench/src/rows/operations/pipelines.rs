@@ -1,6 +1,6 @@
 //! The throughput of Redis pipelines, beside unordered pipelines, other builds and one Valkey server.
 
-use coterie::cli::harness::load::{Done, Load, Phases};
+use coterie_cli::harness::load::{Done, Load, Phases};
 
 use super::lab::Lab;
 use crate::report::outcome::Bound::{self, AtLeast};

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use coterie::cli::harness::cluster::Signal;
-use coterie::cli::term;
+use coterie_cli::harness::cluster::Signal;
+use coterie_cli::term;
 use coterie_client::{Client, Consistency, Options};
 
 use super::lab::{self, Lab, PATIENCE};

@@ -3,10 +3,10 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use coterie::cli::harness::bench::request::Workload;
-use coterie::cli::harness::cluster::{Cluster, Signal};
-use coterie::cli::harness::load::latencies;
-use coterie::cli::term;
+use coterie_cli::harness::bench::request::Workload;
+use coterie_cli::harness::cluster::{Cluster, Signal};
+use coterie_cli::harness::load::latencies;
+use coterie_cli::term;
 use coterie_proto::StatusResponse;
 use tokio::time::sleep;
 

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use coterie::cli::harness::bench::clients::Shape;
-use coterie::cli::harness::load::{Done, Measured, concurrently};
+use coterie_cli::harness::bench::clients::Shape;
+use coterie_cli::harness::load::{Done, Measured, concurrently};
 use coterie_client::Client;
 use coterie_client::registers::{Condition, Group, Query, Registers, Step};
 use futures_util::TryStreamExt as _;

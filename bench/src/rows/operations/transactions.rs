@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use coterie::cli::harness::bench::clients::Shape;
-use coterie::cli::harness::load::{Done, Load, Measured, Phases};
+use coterie_cli::harness::bench::clients::Shape;
+use coterie_cli::harness::load::{Done, Load, Measured, Phases};
 use coterie_client::Client;
 use coterie_client::registers::{Registers, Step};
 use coterie_protocol::model::register::RegisterKey;

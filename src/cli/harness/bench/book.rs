@@ -13,7 +13,7 @@ use rand::{Rng as _, SeedableRng as _};
 use serde::Serialize;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::cli::harness::verdict::{Attempt, Fate, Finding, History};
+use crate::harness::verdict::{Attempt, Fate, Finding, History};
 
 /// Bytes of a sequence within a value.
 pub const SEQUENCE_BYTES: usize = 8;

@@ -15,9 +15,9 @@ use tonic::Status;
 use super::book::{Book, Verified};
 use super::link::Link;
 use super::request::{Data, Requests, Workload};
-use crate::cli::harness::load::draw::{Choice, Distribution};
-use crate::cli::harness::load::{Done, Load, Measured, Operation, Phases, concurrently};
-use crate::cli::harness::verdict::Finding;
+use crate::harness::load::draw::{Choice, Distribution};
+use crate::harness::load::{Done, Load, Measured, Operation, Phases, concurrently};
+use crate::harness::verdict::Finding;
 
 /// Requests that are still not answered so long after the measurement count as failed.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
@@ -256,8 +256,8 @@ impl<L: Link> Clients<L> {
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use crate::cli::harness::bench::link::{Endpoints, Grpc};
-    use crate::cli::harness::fake::FakeCluster;
+    use crate::harness::bench::link::{Endpoints, Grpc};
+    use crate::harness::fake::FakeCluster;
 
     const QUORUM: proto::Consistency = proto::Consistency::Quorum;
     const WORKLOADS: [Workload; 4] =

@@ -132,7 +132,7 @@ impl Conditions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::harness::bench::clients::tests::shape;
+    use crate::harness::bench::clients::tests::shape;
 
     #[test]
     fn a_row_prints_what_an_ok_means() {

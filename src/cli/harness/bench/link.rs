@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tonic::Status;
 use tonic::transport::Endpoint;
 
-use crate::cli::harness::cluster::Cluster;
+use crate::harness::cluster::Cluster;
 
 /// Flow-control windows that never stall small values.
 const WINDOW_BYTES: u32 = 2 << 20;
@@ -79,7 +79,7 @@ pub struct Grpc(pub KvClient<Connection>);
 /// The addresses of gRPC servers, and the credentials for them.
 #[derive(Clone)]
 pub struct Endpoints {
-    pub(crate) addresses: Vec<String>,
+    pub addresses: Vec<String>,
     pub(crate) dialer: Dialer,
 }
 

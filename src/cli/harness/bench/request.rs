@@ -13,9 +13,9 @@ use tonic::{Code, Status};
 
 use super::book::Book;
 use super::link::Link;
-use crate::cli::harness::load::draw::Choice;
-use crate::cli::harness::load::{Done, Operation};
-use crate::cli::harness::verdict::Finding;
+use crate::harness::load::draw::Choice;
+use crate::harness::load::{Done, Operation};
+use crate::harness::verdict::Finding;
 
 /// What every key begins with.
 const PREFIX: &str = "bench-";
@@ -278,7 +278,7 @@ fn described(status: &Status) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::harness::load::draw::Distribution;
+    use crate::harness::load::draw::Distribution;
 
     #[test]
     fn one_key_in_a_thousand_has_a_large_value_whenever_it_is_written() {

@@ -6,8 +6,8 @@ use comfy_table::{Table, presets};
 use serde::Serialize;
 
 use super::conditions::Conditions;
-use crate::cli::harness::load::Measured;
-use crate::cli::term;
+use crate::harness::load::Measured;
+use crate::term;
 
 /// One element of `rows` in the JSON output. Times are in microseconds.
 #[derive(Clone, Debug, Serialize)]

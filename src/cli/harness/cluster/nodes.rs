@@ -149,7 +149,7 @@ impl Cluster {
             {
                 if began.elapsed() > LEVEL_WITHIN {
                     let level = level.feature_level;
-                    crate::cli::term::note(format_args!(
+                    crate::term::note(format_args!(
                         "warning: {address} stays at feature level {level}"
                     ));
                     break;

@@ -44,9 +44,9 @@ pub struct Plan {
     pub durability: Durability,
     /// Whether the nodes require TLS and credentials.
     pub secure: bool,
-    pub(crate) redis: RedisPorts,
+    pub redis: RedisPorts,
     /// The number of zones, or 0 for none.
-    pub(crate) zones: u16,
+    pub zones: u16,
 }
 
 impl Durability {
@@ -192,7 +192,7 @@ impl Plan {
     }
 
     /// The zone of a node. The zones `a`, `b` and so on take turns.
-    pub(crate) fn zone(&self, node: u16) -> Option<char> {
+    pub fn zone(&self, node: u16) -> Option<char> {
         ('a'..='z').nth(node.checked_rem(self.zones)?.into())
     }
 

@@ -8,7 +8,7 @@ use super::place::PORT_STEP;
 
 /// Where the nodes serve Redis clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RedisPorts {
+pub enum RedisPorts {
     /// No node serves them.
     Closed,
     /// Each node decides at every start. A copy of its configuration can run on other ports.

@@ -71,7 +71,7 @@ impl Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::harness::cluster::plan::Durability;
+    use crate::harness::cluster::plan::Durability;
 
     /// Checks `nodes` against a directory that was made with `made` nodes, of which `kept` still
     /// have their data.

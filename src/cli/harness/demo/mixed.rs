@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Each key has one writer, which waits for one answer before it makes the next attempt: that is
-//! what [`crate::cli::harness::verdict`] builds on. All choices come from the seed and the writer's number, none
+//! what [`crate::harness::verdict`] builds on. All choices come from the seed and the writer's number, none
 //! from the answers, so that a seed repeats them.
 
 use std::time::{Duration, Instant};
@@ -18,8 +18,8 @@ use coterie_client::{Client, ErrorKind, ReadOptions, WriteOptions};
 use rand::rngs::ChaCha8Rng;
 
 use super::text;
-use crate::cli::harness::load::{Done, Operation};
-use crate::cli::harness::verdict::{Attempt, Fate, Histories};
+use crate::harness::load::{Done, Operation};
+use crate::harness::verdict::{Attempt, Fate, Histories};
 
 /// Writers, and so requests under way at a time: enough for overlap, few enough for two cores.
 pub const WRITERS: usize = 32;
@@ -194,8 +194,8 @@ mod tests {
     use coterie_client::Options;
 
     use super::*;
-    use crate::cli::harness::fake::FakeCluster;
-    use crate::cli::harness::load::{Load, Sample};
+    use crate::harness::fake::FakeCluster;
+    use crate::harness::load::{Load, Sample};
 
     async fn run(seed: u64) -> Histories {
         let fake = FakeCluster::start(2).await;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::counters::Count;
 use super::pace::Calibration;
 use super::plain::Tally;
-use crate::cli::harness::load::Measured;
-use crate::cli::harness::verdict::{Histories, WriteVerdict};
+use crate::harness::load::Measured;
+use crate::harness::verdict::{Histories, WriteVerdict};
 
 /// The phases of the mixed load, relative to the faults.
 pub const PHASES: [&str; 3] = ["before", "during", "after"];

@@ -14,10 +14,11 @@ use super::report::{Outage, Report};
 use super::story::Story;
 use super::watch::{Sight, counters, seen, sum};
 use super::{plain, text, verify};
-use crate::cli::harness::cluster::{Cluster, Signal};
-use crate::cli::harness::load::{Done, Load, Phases};
-use crate::cli::harness::verdict::{Fate, Histories, History};
-use crate::cli::term::{self, Output, ProgressMeter};
+use crate::harness::cluster::{Cluster, Signal};
+use crate::harness::load::{Done, Load, Phases};
+use crate::harness::verdict::{Fate, Histories, History};
+use crate::term;
+use crate::term::{Output, ProgressMeter};
 
 /// Bootstrap takes a second or two; a loaded machine may need longer.
 const READY_WITHIN: Duration = Duration::from_secs(60);

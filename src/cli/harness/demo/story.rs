@@ -6,7 +6,8 @@ use std::time::Instant;
 
 use coterie_base::sync::lock;
 
-use crate::cli::term::{self, Output, ProgressMeter};
+use crate::term;
+use crate::term::{Output, ProgressMeter};
 
 /// The clock of the demo, and the bar that lines must not tear. Cheap to clone.
 #[derive(Clone)]

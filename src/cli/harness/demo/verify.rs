@@ -7,8 +7,8 @@ use futures_util::StreamExt as _;
 
 use super::mixed::WRITERS;
 use super::story::Story;
-use crate::cli::harness::load::concurrently;
-use crate::cli::harness::verdict::{Checker, Histories, WriteVerdict};
+use crate::harness::load::concurrently;
+use crate::harness::verdict::{Checker, Histories, WriteVerdict};
 
 /// A read of one key from one node may take this long, retries included.
 const READ_WITHIN: Duration = Duration::from_secs(10);
@@ -91,7 +91,7 @@ async fn is_held(client: &Client, key: &[u8], histories: &Histories) -> bool {
             tokio::time::sleep(LOCAL_PAUSE).await;
         }
         if let (Ok(values), Some(history)) = (read(client, key).await, histories.get(key))
-            && history.judge(&values) == crate::cli::harness::verdict::Finding::Held
+            && history.judge(&values) == crate::harness::verdict::Finding::Held
         {
             return true;
         }
@@ -119,8 +119,7 @@ pub async fn testimony(key: &[u8], histories: &Histories, addresses: &[String]) 
 }
 
 fn name_of(histories: &Histories, key: &[u8], value: u64) -> String {
-    let attempts =
-        histories.get(key).map_or_default(crate::cli::harness::verdict::History::attempts);
+    let attempts = histories.get(key).map_or_default(crate::harness::verdict::History::attempts);
     match attempts.iter().position(|attempt| attempt.value == value) {
         Some(at) => format!("write #{at} ({:?})", attempts[at].fate).to_lowercase(),
         None => "a value that was never written".to_owned(),
@@ -143,8 +142,8 @@ fn bound_to(address: &str, consistency: Consistency) -> anyhow::Result<Client> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::harness::fake::FakeCluster;
-    use crate::cli::harness::verdict::{Attempt, Fate, History};
+    use crate::harness::fake::FakeCluster;
+    use crate::harness::verdict::{Attempt, Fate, History};
 
     #[tokio::test]
     async fn a_store_that_loses_a_key_is_caught_and_each_node_is_heard() {
@@ -160,7 +159,7 @@ mod tests {
             history.push(Attempt { value, fate: Fate::Acknowledged, dot, at_ms: 0 });
             histories.insert(key, history);
         }
-        let story = Story::begin(crate::cli::term::Output::Text);
+        let story = Story::begin(crate::term::Output::Text);
         let verdict = verify(&histories, &fake.addresses(), &story).await.unwrap();
         assert!(verdict.is_clean());
         assert_eq!(verdict.reads, 100);

@@ -5,7 +5,7 @@
 use coterie_base::{ColdSort as _, SmallMap};
 use rustc_hash::FxHashMap;
 
-use crate::cli::transfer::record::SourcePosition;
+use crate::transfer::record::SourcePosition;
 
 /// The keys that a later record can settle. It just fills a hash table of 17 MiB.
 const FOLLOWED_MAX: usize = 900_000;

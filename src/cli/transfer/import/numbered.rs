@@ -3,7 +3,7 @@
 use coterie_protocol::model::register::RegisterKey;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::cli::transfer::record::{Record, SourcePosition};
+use crate::transfer::record::{Record, SourcePosition};
 
 /// The memory that a pending record takes besides its key and value.
 const RECORD_OVERHEAD_BYTES: u64 = 128;

@@ -9,9 +9,9 @@ use coterie_proto::RegisterState;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::cli::term;
-use crate::cli::transfer::clock::Clock;
-use crate::cli::transfer::record::{Record, Register};
+use crate::term;
+use crate::transfer::clock::Clock;
+use crate::transfer::record::{Record, Register};
 
 /// A register and a Redis server report the time that is left, so delays move the expiry that is compared.
 pub const EXPIRY_SLACK_MS: u64 = 20_000;
@@ -159,7 +159,7 @@ fn lifetime(expires_ms: Option<u64>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::transfer::record::Sibling;
+    use crate::transfer::record::Sibling;
 
     const NOW_MS: u64 = 1_800_000_000_000;
 

@@ -12,14 +12,14 @@ use serde::Serialize;
 
 use super::differences::Differences;
 use super::numbered::Numbered;
-use crate::cli::term;
-use crate::cli::transfer::clock::Clock;
-use crate::cli::transfer::dry_run::Report;
-use crate::cli::transfer::precedence::Replaced;
-use crate::cli::transfer::record::{SourcePosition, key_label};
-use crate::cli::transfer::sink::is_zero;
-use crate::cli::transfer::skipped::Skipped;
-use crate::cli::transfer::source::Remarks;
+use crate::term;
+use crate::transfer::clock::Clock;
+use crate::transfer::dry_run::Report;
+use crate::transfer::precedence::Replaced;
+use crate::transfer::record::{SourcePosition, key_label};
+use crate::transfer::sink::is_zero;
+use crate::transfer::skipped::Skipped;
+use crate::transfer::source::Remarks;
 
 /// Failures that are named at the end; all are counted.
 const NAMED_MAX: usize = 10;

@@ -7,11 +7,11 @@ use coterie_base::Key;
 use coterie_client::Options;
 
 use super::*;
-use crate::cli::harness::fake::FakeCluster;
-use crate::cli::transfer::clock::Clock;
-use crate::cli::transfer::options::{InputFormat, InputOptions};
-use crate::cli::transfer::read::Reader;
-use crate::cli::transfer::record::Record;
+use crate::harness::fake::FakeCluster;
+use crate::transfer::clock::Clock;
+use crate::transfer::options::{InputFormat, InputOptions};
+use crate::transfer::read::Reader;
+use crate::transfer::record::Record;
 
 async fn import_text(fake: &FakeCluster, text: &str, format: InputFormat) -> Summary {
     run_text(fake, text, format, Mode::Overwrite).await

@@ -9,7 +9,7 @@ use coterie_client::Client;
 use super::numbered::Numbered;
 use super::stored::{EXPIRY_SLACK_MS, Found, read_keys, read_register};
 use super::tally::Tally;
-use crate::cli::transfer::record::Register;
+use crate::transfer::record::Register;
 
 pub async fn keys(client: &Client, tally: &Tally, batch: Vec<Numbered>) {
     let names = batch.iter().map(|it| Bytes::copy_from_slice(&it.record.key)).collect();

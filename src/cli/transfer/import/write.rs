@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 use super::numbered::Numbered;
 use super::stored::{Found, Stored, read_keys, read_register};
 use super::tally::{Mode, Tally};
-use crate::cli::transfer::record::{Record, Register};
+use crate::transfer::record::{Record, Register};
 
 /// A transaction takes three commits, so fewer registers gain nothing from one.
 const TOGETHER_MIN: usize = 4;

@@ -3,8 +3,8 @@
 use coterie_base::Decimal;
 
 use super::value::{Column, Value};
-use crate::cli::transfer::doubt::Doubt;
-use crate::cli::transfer::record::{LineError, excerpt};
+use crate::transfer::doubt::Doubt;
+use crate::transfer::record::{LineError, excerpt};
 
 /// The years 2001 to 5138. A number outside is a duration, or is in another unit.
 const EXPIRES_MS: std::ops::Range<u64> = 1_000_000_000_000..100_000_000_000_000;

@@ -1,6 +1,6 @@
 //! Joins several columns into a key, a group or a sort key.
 
-use crate::cli::transfer::record::excerpt;
+use crate::transfer::record::excerpt;
 
 /// The columns of one name, and what their values have looked like so far.
 pub struct Join {

@@ -5,10 +5,10 @@ use coterie_base::item::item_of;
 use super::expiry;
 use super::join::Join;
 use super::value::{Column, Value, json_object};
-use crate::cli::transfer::doubt::{Doubt, is_expiry};
-use crate::cli::transfer::findings::Findings;
-use crate::cli::transfer::options::InputOptions;
-use crate::cli::transfer::record::{
+use crate::transfer::doubt::{Doubt, is_expiry};
+use crate::transfer::findings::Findings;
+use crate::transfer::options::InputOptions;
+use crate::transfer::record::{
     Counter, LineError, Parsed, Record, SourcePosition, check_item, check_value_size, excerpt,
     item_key, list,
 };

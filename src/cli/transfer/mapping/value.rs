@@ -8,8 +8,8 @@ use coterie_base::Decimal;
 use coterie_protocol::model::register::integer;
 use serde::de::IgnoredAny;
 
-use crate::cli::transfer::options::ColumnType;
-use crate::cli::transfer::sort_order::uuid_time;
+use crate::transfer::options::ColumnType;
+use crate::transfer::sort_order::uuid_time;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Column<'a> {

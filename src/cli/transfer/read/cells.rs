@@ -5,14 +5,14 @@
 
 use super::header::Header;
 use super::rows::Row;
-use crate::cli::transfer::doubt::Doubt;
-use crate::cli::transfer::encoding::BOM;
-use crate::cli::transfer::format::Escapes;
-use crate::cli::transfer::mapping::value::{Value, blob};
-use crate::cli::transfer::options::{InputFormat, InputOptions};
-use crate::cli::transfer::record::LineError;
-use crate::cli::transfer::syntax::cqlsh::{self, Unescaper};
-use crate::cli::transfer::syntax::{csv, tsv};
+use crate::transfer::doubt::Doubt;
+use crate::transfer::encoding::BOM;
+use crate::transfer::format::Escapes;
+use crate::transfer::mapping::value::{Value, blob};
+use crate::transfer::options::{InputFormat, InputOptions};
+use crate::transfer::record::LineError;
+use crate::transfer::syntax::cqlsh::Unescaper;
+use crate::transfer::syntax::{cqlsh, csv, tsv};
 
 /// What becomes of a column.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -7,11 +7,11 @@ use super::manifest::{DataFile, Listing};
 use super::records::Records;
 use super::stores::DynamoDb;
 use super::unpack;
-use crate::cli::transfer::findings::Findings;
-use crate::cli::transfer::input::Input;
-use crate::cli::transfer::options::InputOptions;
-use crate::cli::transfer::precedence::Precedence;
-use crate::cli::transfer::record::{Parsed, SourcePosition};
+use crate::transfer::findings::Findings;
+use crate::transfer::input::Input;
+use crate::transfer::options::InputOptions;
+use crate::transfer::precedence::Precedence;
+use crate::transfer::record::{Parsed, SourcePosition};
 
 pub struct Directory {
     files: std::vec::IntoIter<DataFile>,
@@ -70,7 +70,7 @@ impl Records for Directory {
                 return Ok(Some(parsed));
             }
             if let Some((expected, found)) = self.in_file.take_mismatch() {
-                let name = crate::cli::term::shown(self.name.unwrap_or_default().as_bytes());
+                let name = crate::term::shown(self.name.unwrap_or_default().as_bytes());
                 findings.add_gap(format!(
                     "the manifest counts {expected} items in {name}, but it has {found}; download \
                      it again"

@@ -8,9 +8,9 @@ use std::fmt;
 use serde::Deserializer as _;
 use serde::de::{IgnoredAny, MapAccess, Visitor};
 
-use crate::cli::transfer::input::Input;
-use crate::cli::transfer::options::{InputFormat, InputOptions};
-use crate::cli::transfer::syntax::{base64_pairs, dynamodb};
+use crate::transfer::input::Input;
+use crate::transfer::options::{InputFormat, InputOptions};
+use crate::transfer::syntax::{base64_pairs, dynamodb};
 
 /// An object that another store puts around its records.
 struct Envelope {

@@ -8,14 +8,14 @@ use anyhow::{bail, ensure};
 use coterie_base::ColdSort as _;
 
 use super::rows::{Dialect, Row, first_rows};
-use crate::cli::term;
-use crate::cli::transfer::doubt::Doubt;
-use crate::cli::transfer::findings::Findings;
-use crate::cli::transfer::format::Escapes;
-use crate::cli::transfer::input::Sample;
-use crate::cli::transfer::mapping::{Mapping, position};
-use crate::cli::transfer::options::{InputFormat, InputOptions};
-use crate::cli::transfer::record::{SourcePosition, list};
+use crate::term;
+use crate::transfer::doubt::Doubt;
+use crate::transfer::findings::Findings;
+use crate::transfer::format::Escapes;
+use crate::transfer::input::Sample;
+use crate::transfer::mapping::{Mapping, position};
+use crate::transfer::options::{InputFormat, InputOptions};
+use crate::transfer::record::{SourcePosition, list};
 
 const DELIMITERS: [u8; 4] = *b",;\t|";
 /// Common headers of a key column and of a value column.

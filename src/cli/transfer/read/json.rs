@@ -6,14 +6,15 @@ use serde::de::IgnoredAny;
 
 use super::lines::{self, RECORD_BYTES_MAX};
 use super::records::Records;
-use crate::cli::transfer::doubt::Doubt;
-use crate::cli::transfer::encoding::BOM;
-use crate::cli::transfer::findings::Findings;
-use crate::cli::transfer::input::Input;
-use crate::cli::transfer::mapping::Mapping;
-use crate::cli::transfer::options::InputOptions;
-use crate::cli::transfer::record::{Parsed, Record, SourcePosition};
-use crate::cli::transfer::syntax::ndjson::{self, Decoded};
+use crate::transfer::doubt::Doubt;
+use crate::transfer::encoding::BOM;
+use crate::transfer::findings::Findings;
+use crate::transfer::input::Input;
+use crate::transfer::mapping::Mapping;
+use crate::transfer::options::InputOptions;
+use crate::transfer::record::{Parsed, Record, SourcePosition};
+use crate::transfer::syntax::ndjson;
+use crate::transfer::syntax::ndjson::Decoded;
 
 /// The records of NDJSON, of JSON arrays, or of objects that span lines.
 pub struct Json {

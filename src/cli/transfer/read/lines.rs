@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, Read as _};
 
-use crate::cli::transfer::input::Input;
+use crate::transfer::input::Input;
 
 /// Longest record that is read, in bytes: the largest key and value (4 KiB and, by default, 1 MiB)
 /// with every byte written as a six-character JSON escape, and much to spare.

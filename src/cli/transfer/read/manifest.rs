@@ -17,9 +17,9 @@ use coterie_base::{ColdSort as _, InsertAll as _};
 use serde::Deserialize;
 
 use super::periods::{self, Period};
-use crate::cli::transfer::encoding::BOM;
-use crate::cli::transfer::findings::Findings;
-use crate::cli::transfer::record::list;
+use crate::transfer::encoding::BOM;
+use crate::transfer::findings::Findings;
+use crate::transfer::record::list;
 
 const MANIFEST: &str = "manifest-files.json";
 const SUMMARY: &str = "manifest-summary.json";

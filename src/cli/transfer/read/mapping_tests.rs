@@ -10,8 +10,8 @@ use serde_json::json;
 use super::reader::Reader;
 use super::reader_tests::{assert_outcome, assert_reads, parse, read};
 use super::store_tests::item;
-use crate::cli::transfer::dry_run::Report;
-use crate::cli::transfer::record::Record;
+use crate::transfer::dry_run::Report;
+use crate::transfer::record::Record;
 
 /// The values, in the order of their keys.
 fn in_order(command: &str, text: &str) -> Vec<String> {

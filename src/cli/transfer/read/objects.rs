@@ -4,9 +4,9 @@ use std::io::{self, BufRead as _};
 
 use super::json::{Extent, read_extent, truncated};
 use super::lines;
-use crate::cli::transfer::encoding::BOM;
-use crate::cli::transfer::input::Input;
-use crate::cli::transfer::record::{SourcePosition, excerpt};
+use crate::transfer::encoding::BOM;
+use crate::transfer::input::Input;
+use crate::transfer::record::{SourcePosition, excerpt};
 
 /// The objects at the top level, in arrays there, and in the array of one field. An object with that
 /// field follows its elements, and has an empty array in their place.

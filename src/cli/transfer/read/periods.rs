@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use coterie_base::ColdSort as _;
 use humantime::{format_rfc3339_millis, parse_rfc3339};
 
-use crate::cli::transfer::findings::Findings;
+use crate::transfer::findings::Findings;
 
 /// An export, and the time whose changes it holds. A full export has no start, and sorts first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

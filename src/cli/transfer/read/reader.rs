@@ -14,18 +14,18 @@ use super::rows::{Dialect, first_rows};
 use super::stores::{Consul, DynamoDb, Etcd};
 use super::table::Table;
 use super::{envelope, header, lines, manifest, unpack};
-use crate::cli::term;
-use crate::cli::transfer::as_registers;
-use crate::cli::transfer::clock::Clock;
-use crate::cli::transfer::doubt::Doubt;
-use crate::cli::transfer::findings::{ACCEPT_GAP, Findings};
-use crate::cli::transfer::format::Format;
-use crate::cli::transfer::input::Input;
-use crate::cli::transfer::options::{InputFormat, InputOptions};
-use crate::cli::transfer::precedence::{KNOWN_MAX, Occurrence, Occurrences};
-use crate::cli::transfer::prefix::prefixed;
-use crate::cli::transfer::record::{LineError, Parsed, Record, SourcePosition, check_value_size};
-use crate::cli::transfer::source::{Remarks, Source};
+use crate::term;
+use crate::transfer::as_registers;
+use crate::transfer::clock::Clock;
+use crate::transfer::doubt::Doubt;
+use crate::transfer::findings::{ACCEPT_GAP, Findings};
+use crate::transfer::format::Format;
+use crate::transfer::input::Input;
+use crate::transfer::options::{InputFormat, InputOptions};
+use crate::transfer::precedence::{KNOWN_MAX, Occurrence, Occurrences};
+use crate::transfer::prefix::prefixed;
+use crate::transfer::record::{LineError, Parsed, Record, SourcePosition, check_value_size};
+use crate::transfer::source::{Remarks, Source};
 
 /// The records of a file, a pipe or a directory.
 pub struct Reader {

@@ -10,11 +10,11 @@ use flate2::write::GzEncoder;
 use proptest::prelude::*;
 
 use super::reader::Reader;
-use crate::cli::transfer::format::Format;
-use crate::cli::transfer::options::InputOptions;
-use crate::cli::transfer::record::{Record, Sibling};
-use crate::cli::transfer::sink::{Form, Sink};
-use crate::cli::transfer::source::Source as _;
+use crate::transfer::format::Format;
+use crate::transfer::options::InputOptions;
+use crate::transfer::record::{Record, Sibling};
+use crate::transfer::sink::{Form, Sink};
+use crate::transfer::source::Source as _;
 
 #[derive(Parser)]
 struct Command {
@@ -312,7 +312,8 @@ fn the_header_of_a_sorted_export_is_no_record_and_hides_none() {
 
 #[test]
 fn the_exports_of_release_0_2_0_are_read_whole_with_the_flag_that_the_refusal_names() {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/b6b42fbb/exports");
+    let directory =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/b6b42fbb/exports");
     let file = |name: &str| std::fs::read(directory.join(name)).unwrap();
     let all = read("all.ndjson", file("all.ndjson"));
     let count = |has: fn(&Record) -> bool| all.records.iter().filter(|it| has(it)).count();

@@ -2,9 +2,9 @@
 
 use std::io;
 
-use crate::cli::transfer::findings::Findings;
-use crate::cli::transfer::precedence::Precedence;
-use crate::cli::transfer::record::{Parsed, SourcePosition};
+use crate::transfer::findings::Findings;
+use crate::transfer::precedence::Precedence;
+use crate::transfer::record::{Parsed, SourcePosition};
 
 pub trait Records: Send {
     /// The next record, or why the next part of the input is not one.

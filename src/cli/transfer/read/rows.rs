@@ -6,7 +6,7 @@ use std::ops::Range;
 use csv_core::{ReadFieldResult, ReaderBuilder};
 
 use super::lines::{self, RECORD_BYTES_MAX};
-use crate::cli::transfer::input::Sample;
+use crate::transfer::input::Sample;
 
 /// As many columns as a spreadsheet has. This bounds the memory for a line of delimiters.
 const CELLS_MAX: usize = 16_384;

@@ -8,9 +8,9 @@ use super::reader::Reader;
 use super::reader_tests::{
     Outcome, assert_outcome, assert_reads, gzip, parse, read, read_all, read_from,
 };
-use crate::cli::term;
-use crate::cli::transfer::record::{Record, item_key};
-use crate::cli::transfer::source::Source as _;
+use crate::term;
+use crate::transfer::record::{Record, item_key};
+use crate::transfer::source::Source as _;
 
 const ETCD_HEADER: &str = r#""header":{"cluster_id":7,"member_id":8,"revision":6,"raft_term":2}"#;
 const ETCD_HOST: &str =

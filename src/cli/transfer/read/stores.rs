@@ -7,15 +7,15 @@ use anyhow::ensure;
 use super::json::stop_if_invalid;
 use super::objects::Objects;
 use super::records::Records;
-use crate::cli::transfer::findings::Findings;
-use crate::cli::transfer::input::Input;
-use crate::cli::transfer::mapping::Mapping;
-use crate::cli::transfer::options::InputOptions;
-use crate::cli::transfer::precedence::Precedence;
-use crate::cli::transfer::record::{LineError, Parsed, Record, SourcePosition, list};
-use crate::cli::transfer::syntax::Fields;
-use crate::cli::transfer::syntax::base64_pairs::{self, ETCD_RECORDS};
-use crate::cli::transfer::syntax::dynamodb::{self, Change, Document, PageEnd};
+use crate::transfer::findings::Findings;
+use crate::transfer::input::Input;
+use crate::transfer::mapping::Mapping;
+use crate::transfer::options::InputOptions;
+use crate::transfer::precedence::Precedence;
+use crate::transfer::record::{LineError, Parsed, Record, SourcePosition, list};
+use crate::transfer::syntax::base64_pairs::ETCD_RECORDS;
+use crate::transfer::syntax::dynamodb::{Change, Document, PageEnd};
+use crate::transfer::syntax::{Fields, base64_pairs, dynamodb};
 
 /// The items of an export or a scan.
 pub struct DynamoDb {

@@ -10,13 +10,13 @@ use super::header::{Header, is_tsv_header};
 use super::lines;
 use super::records::Records;
 use super::rows::{Dialect, Fault, Row, Rows, first_rows};
-use crate::cli::transfer::doubt::Doubt;
-use crate::cli::transfer::findings::Findings;
-use crate::cli::transfer::input::Input;
-use crate::cli::transfer::mapping::value::Column;
-use crate::cli::transfer::mapping::{Mapping, position};
-use crate::cli::transfer::options::{InputFormat, InputOptions, Loss};
-use crate::cli::transfer::record::{LineError, Parsed, SourcePosition, excerpt};
+use crate::transfer::doubt::Doubt;
+use crate::transfer::findings::Findings;
+use crate::transfer::input::Input;
+use crate::transfer::mapping::value::Column;
+use crate::transfer::mapping::{Mapping, position};
+use crate::transfer::options::{InputFormat, InputOptions, Loss};
+use crate::transfer::record::{LineError, Parsed, SourcePosition, excerpt};
 
 const BAD_QUOTE: &str = "a quoted field does not end with a quote; write a quote inside a field as \
                          \"\", or use --format cqlsh if it is written as \\\"";

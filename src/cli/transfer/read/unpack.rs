@@ -6,9 +6,10 @@ use std::path::Path;
 use anyhow::bail;
 use flate2::read::MultiGzDecoder;
 
-use crate::cli::transfer::encoding::{self, Encoding};
-use crate::cli::transfer::input::Input;
-use crate::cli::transfer::options::InputOptions;
+use crate::transfer::encoding;
+use crate::transfer::encoding::Encoding;
+use crate::transfer::input::Input;
+use crate::transfer::options::InputOptions;
 
 const GZIP: &[u8] = b"\x1f\x8b\x08";
 /// Files that import cannot read: the magic number, and what to do instead.

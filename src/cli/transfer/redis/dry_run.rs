@@ -9,10 +9,11 @@ use serde::Serialize;
 
 use super::info::Info;
 use super::keys::Keys;
-use crate::cli::term::{self, ProgressMeter};
-use crate::cli::transfer::record::key_label;
-use crate::cli::transfer::skipped::Skipped;
-use crate::cli::transfer::source::Source as _;
+use crate::term;
+use crate::term::ProgressMeter;
+use crate::transfer::record::key_label;
+use crate::transfer::skipped::Skipped;
+use crate::transfer::source::Source as _;
 
 /// Calls by the name of their command.
 type Calls = SmallMap<String, u64>;

@@ -15,8 +15,8 @@ use coterie_protocol::model::register::{Kind, RegisterKey, Score, element_bytes}
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::resp::{Bounds, Command, Connection, Reply, malformed};
-use crate::cli::transfer::clock::Clock;
-use crate::cli::transfer::elements::stored_collection;
+use crate::transfer::clock::Clock;
+use crate::transfer::elements::stored_collection;
 
 /// A page of this many keys takes the server about a millisecond.
 const PAGE_KEYS: &[u8] = b"1000";

@@ -13,15 +13,13 @@ use super::fetch::{Fetcher, Found, Results, Wanted, scan_keys};
 use super::resp::Reply;
 use super::server::Server;
 use super::survey::{Survey, select};
-use crate::cli::term;
-use crate::cli::transfer::clock::Clock;
-use crate::cli::transfer::findings::ACCEPT_GAP;
-use crate::cli::transfer::options::{InputOptions, Loss};
-use crate::cli::transfer::record::{
-    LineError, Parsed, Record, Register, SourcePosition, key_label,
-};
-use crate::cli::transfer::skipped::Skipped;
-use crate::cli::transfer::source::{Remarks, Source};
+use crate::term;
+use crate::transfer::clock::Clock;
+use crate::transfer::findings::ACCEPT_GAP;
+use crate::transfer::options::{InputOptions, Loss};
+use crate::transfer::record::{LineError, Parsed, Record, Register, SourcePosition, key_label};
+use crate::transfer::skipped::Skipped;
+use crate::transfer::source::{Remarks, Source};
 
 /// How often the keys of a page are read again if they change their type.
 const RETYPES_MAX: u8 = 3;

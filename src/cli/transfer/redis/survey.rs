@@ -10,7 +10,7 @@ use coterie_protocol::model::register::RegisterKey;
 use super::fetch::scan_keys;
 use super::info::Info;
 use super::resp::{Bounds, Connection, Reply};
-use crate::cli::term;
+use crate::term;
 
 /// A server that accepts this database probably ignores SELECT, and shows the same keys in each.
 const DATABASES_MAX: u16 = 10_000;

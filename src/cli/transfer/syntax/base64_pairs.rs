@@ -9,9 +9,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::fields::{Fields, text_of};
-use crate::cli::transfer::doubt::Doubt;
-use crate::cli::transfer::findings::Findings;
-use crate::cli::transfer::record::{LineError, Parsed, Record, SourcePosition, list};
+use crate::transfer::doubt::Doubt;
+use crate::transfer::findings::Findings;
+use crate::transfer::record::{LineError, Parsed, Record, SourcePosition, list};
 
 /// The field of etcd's response that holds the records.
 pub const ETCD_RECORDS: &str = "kvs";

@@ -13,8 +13,8 @@ use coterie_protocol::model::register::{Kind, RegisterKey, Score};
 use serde::Serialize;
 
 use super::fields::{Fields, members, text_of};
-use crate::cli::transfer::elements::stored_collection;
-use crate::cli::transfer::record::{LineError, Register};
+use crate::transfer::elements::stored_collection;
+use crate::transfer::record::{LineError, Register};
 
 /// What a line has as its value.
 #[derive(Debug, Serialize)]

@@ -13,9 +13,9 @@
 //!
 //! A file does not say which one wrote it, so [`Unescaper`] goes by the cells that only one could write.
 
-use crate::cli::transfer::mapping::value::hex_byte;
-use crate::cli::transfer::options::Backslashes;
-use crate::cli::transfer::record::{LineError, excerpt};
+use crate::transfer::mapping::value::hex_byte;
+use crate::transfer::options::Backslashes;
+use crate::transfer::record::{LineError, excerpt};
 
 /// A cell as it is written, without the quotes around it.
 #[derive(Clone, Copy)]

@@ -10,8 +10,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::fields::{Fields, members, text_of};
-use crate::cli::transfer::mapping::value::{Column, Value, json_object};
-use crate::cli::transfer::record::{LineError, excerpt};
+use crate::transfer::mapping::value::{Column, Value, json_object};
+use crate::transfer::record::{LineError, excerpt};
 
 /// The fields of each kind of document. The first is always there.
 pub const FULL: &[&str] = &["Item", "ConsumedCapacity"];

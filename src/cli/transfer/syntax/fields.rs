@@ -7,7 +7,7 @@ use serde::de::{Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use crate::cli::transfer::record::{LineError, excerpt};
+use crate::transfer::record::{LineError, excerpt};
 
 /// A parser's message can quote a whole value.
 const MESSAGE_CHARS_MAX: usize = 200;

@@ -31,12 +31,10 @@ use super::own_fields::{
     REGISTER, REGISTER_GROUP, RESHAPE, base64_name, expiry, from_base64, take_bytes, take_json,
 };
 use super::siblings::{self, Siblings};
-use crate::cli::transfer::doubt::Doubt;
-use crate::cli::transfer::mapping::value::{Column, Value};
-use crate::cli::transfer::options::InputOptions;
-use crate::cli::transfer::record::{
-    LineError, Record, Register, check_item, excerpt, item_key, list,
-};
+use crate::transfer::doubt::Doubt;
+use crate::transfer::mapping::value::{Column, Value};
+use crate::transfer::options::InputOptions;
+use crate::transfer::record::{LineError, Record, Register, check_item, excerpt, item_key, list};
 
 const ITEM_FLAGS: &str = "--group-column and --sort-column";
 
@@ -122,7 +120,7 @@ impl Line {
         Self { group, group_b64, ..Self::default() }
     }
 
-    pub(in crate::cli::transfer) fn of_record(record: &Record) -> Self {
+    pub(in crate::transfer) fn of_record(record: &Record) -> Self {
         let kind = record.register.map(|it| it.kind).filter(|kind| *kind != Kind::String);
         let text = (kind.is_none() && !record.is_deletion).then_some(&record.value[..]);
         let line_of = if record.register.is_some() { Self::of } else { Self::of_key_or_item };

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use coterie_base::Decimal;
 
 use super::fields::{Fields, text_of};
-use crate::cli::transfer::record::LineError;
+use crate::transfer::record::LineError;
 
 /// The field with the key of a register.
 pub const REGISTER: &str = "register";

@@ -12,8 +12,8 @@ use serde::Serialize;
 
 use super::fields::{Fields, members};
 use super::own_fields::{expiry, take_bytes};
-use crate::cli::transfer::doubt::Doubt;
-use crate::cli::transfer::record::{LineError, Record, Sibling};
+use crate::transfer::doubt::Doubt;
+use crate::transfer::record::{LineError, Record, Sibling};
 
 /// Far more than a key can have: `limits.siblings` is at most 1,024 for each write.
 const VALUES_MAX: usize = 1 << 16;

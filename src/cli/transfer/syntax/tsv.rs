@@ -9,8 +9,8 @@
 //! An export also writes each byte that is not UTF-8 as `\xNN`, so that the file is text.
 
 use super::spreadsheet::{FORMULA_STARTS, formula_start};
-use crate::cli::transfer::mapping::value::hex_byte;
-use crate::cli::transfer::record::LineError;
+use crate::transfer::mapping::value::hex_byte;
+use crate::transfer::record::LineError;
 
 /// Like [`row`], but the line is UTF-8.
 pub fn text_row(fields: &[&[u8]], out: &mut Vec<u8>) {

@@ -20,7 +20,7 @@ use tokio_util::task::TaskTracker;
 pub use self::oracle::Tally;
 use self::oracle::{Oracle, ReadTime, Reply, Write};
 use super::text;
-use crate::cli::harness::load::{Done, Load, Operation, Phases};
+use crate::harness::load::{Done, Load, Operation, Phases};
 
 /// How long the client waits for one attempt. The demo pauses a node for longer than this.
 pub const DEADLINE: Duration = Duration::from_millis(400);

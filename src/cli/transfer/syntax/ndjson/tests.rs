@@ -3,8 +3,8 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::cli::transfer::elements::stored_collection;
-use crate::cli::transfer::syntax::own_fields::EXPIRES_MS_MIN;
+use crate::transfer::elements::stored_collection;
+use crate::transfer::syntax::own_fields::EXPIRES_MS_MIN;
 
 fn encoded(key: &[u8], value: &[u8]) -> String {
     let mut line = Vec::new();
