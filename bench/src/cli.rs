@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser};
-use coterie_cli::runtime::on_threads;
-use coterie_cli::{args, exit, term};
+use coterie_cli::support::runtime::on_threads;
+use coterie_cli::support::{args, exit, term};
 
 use crate::compare::{self, CompareArgs};
 use crate::rows::flags::{self, RunArgs};

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use coterie_cli::harness::bench::clients::Shape;
 use coterie_cli::harness::load::Measured;
-use coterie_cli::term;
-use coterie_cli::term::ProgressMeter;
+use coterie_cli::support::term;
+use coterie_cli::support::term::ProgressMeter;
 
 use crate::stores::target::Target;
 use crate::usage::{self, Tables};

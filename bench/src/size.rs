@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use coterie_cli::term;
+use coterie_cli::support::term;
 use coterie_node::config::units;
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
 //! Inputs that several tests share.
 
 use clap::Parser;
-use coterie_cli::bench::BenchArgs;
+use coterie_cli::diagnosis::bench::BenchArgs;
 use coterie_cli::harness::bench::clients::Shape;
 
 #[derive(Parser)]

@@ -1,83 +1,23 @@
-//! Everything that a user touches.
+//! The `coterie` command.
 //!
 //! ```text
-//!   main ─▶ Cli (flags) ─▶ one module a command ─▶ Exit or an error ─▶ message and exit code
+//!   main ─▶ Cli (flags) ─▶ one module for each command ─▶ Exit or an error ─▶ message and exit code
 //!
-//!   serve                     a node in this process; config: what it would run with
-//!   init                      creates the cluster, once
-//!   local · demo · bench      nodes as child processes: harness
-//!   get · set · delete · scan · register · import · export       client
-//!   query · delete-range                                         client, one group
-//!   status · members · ring · locate · explain · hints · repair  every node, each for itself: nodes
-//!   plan · can-restart                                           what a change would come to
-//!   apply · decommission · remove                                to one node: admin_commands
-//!   heal                                                         the healing policy
-//!   accept-rollback                                              consent, through one node to all
+//!   data         get, set, delete, query, scan, register, import and export
+//!   operations   serve, local, init, security, backup, restore, and changes to the ring
+//!   diagnosis    status, top, explain, ring, hints, probe, config, bench and demo
+//!   harness      nodes as child processes, and load: for local, demo and bench
+//!   support      shared flags, credentials, the terminal and exit codes
 //! ```
 //!
 //! Data goes to standard output, everything else to standard error. A reader that goes away
 //! (`| head`) ends a command quietly.
 
-mod accept_rollback;
-mod address_book;
-mod admin_commands;
-pub mod args;
-mod backup;
-mod backup_flaws;
-mod backup_summary;
-pub mod bench;
-mod can_restart;
-mod completions;
-mod confirm;
-mod conflict;
-mod credentials;
-mod delete_prefix;
-mod demo;
-mod dev;
-pub mod exit;
-mod explain;
-mod export;
-mod failure;
+mod data;
+pub mod diagnosis;
 pub mod harness;
-mod heal;
-mod help;
-mod hints;
-mod import;
-mod init;
-mod key_order;
-mod key_space;
-mod kv;
-mod local;
-mod local_path;
-mod name;
-mod namesakes;
-mod nodes;
-mod plan;
-mod probe;
-mod query;
-mod range;
-mod register;
-mod register_name;
-mod repair;
-mod restore;
-mod restore_target;
-mod ring;
-pub mod runtime;
-mod salvage;
-mod scan;
-mod security;
-mod series;
-mod serve;
-mod settings;
-pub mod shutdown;
-mod status;
-mod suggestion;
-pub mod term;
-mod top;
-mod torn;
-mod transfer;
-mod value;
-mod zone_lookup;
+mod operations;
+pub mod support;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -85,9 +25,18 @@ use std::sync::LazyLock;
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use coterie_client::security::secrets::redact;
 use coterie_node::server::COMMIT;
-use exit::Exit;
-use runtime::on_one_thread;
+
+use self::data::{export, import, kv, query, register, scan};
+use self::diagnosis::{bench, demo, explain, hints, probe, ring, settings, status, top};
+use self::operations::{
+    accept_rollback, admin_commands, backup, can_restart, completions, heal, init, local, plan,
+    repair, restore, salvage, security, serve, zone_lookup,
+};
+use self::support::exit::Exit;
+use self::support::runtime::on_one_thread;
+use self::support::{args, exit, failure, help, term};
 
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let commit = COMMIT.get().filter(|hash| !hash.is_empty()).map(|hash| format!(" ({hash})"));
@@ -203,9 +152,7 @@ fn usage_error(error: clap::Error, words: &[OsString]) -> ExitCode {
     let shown = |word: &OsString| term::shown(word.as_encoded_bytes()).into();
     let shown: Vec<OsString> = words.iter().map(shown).collect();
     let text = error.to_string();
-    if (!term::is_watched() || shown == words)
-        && coterie_client::security::secrets::redact(&text) == text
-    {
+    if (!term::is_watched() || shown == words) && redact(&text) == text {
         error.exit();
     }
     // clap mixes its own colour codes with the arguments, so let it quote the escaped ones.

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use anyhow::bail;
 use clap::ValueEnum;
-use coterie_cli::args;
-use coterie_cli::bench::rate;
+use coterie_cli::diagnosis::bench::rate;
 use coterie_cli::harness::bench::request::Workload;
 use coterie_cli::harness::cluster::Durability;
 use coterie_cli::harness::load::draw::Distribution;
+use coterie_cli::support::args;
 
 use super::side::{Side, Who};
 use crate::stores::system::{SERVERS, System};

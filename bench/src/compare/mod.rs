@@ -9,13 +9,13 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use clap::Args;
-use coterie_cli::bench::BenchArgs;
-use coterie_cli::exit::{Coded, Exit};
+use coterie_cli::diagnosis::bench::BenchArgs;
 use coterie_cli::harness::bench::request::Workload;
 use coterie_cli::harness::bench::row;
 use coterie_cli::harness::bench::row::Row;
-use coterie_cli::term::Output;
-use coterie_cli::{exit, term};
+use coterie_cli::support::exit::{Coded, Exit};
+use coterie_cli::support::term::Output;
+use coterie_cli::support::{exit, term};
 
 use self::comparison::Comparison;
 use self::difference::Difference;

@@ -1,10 +1,10 @@
 //! The servers of one side: a local cluster, one that runs already, or echo servers.
 
-use coterie_cli::bench::{BenchArgs, READY_WITHIN};
-use coterie_cli::exit::{Coded, Exit};
+use coterie_cli::diagnosis::bench::{BenchArgs, READY_WITHIN};
 use coterie_cli::harness::bench::conditions::Conditions;
 use coterie_cli::harness::bench::link::Endpoints;
 use coterie_cli::harness::cluster::temporary_dir;
+use coterie_cli::support::exit::{Coded, Exit};
 use tempfile::TempDir;
 
 use super::side::{Side, Who};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, ensure};
-use coterie_cli::term;
+use coterie_cli::support::term;
 
 use super::chart;
 use super::outcome::Outcome;

@@ -2,7 +2,7 @@
 
 use coterie_cli::harness::bench::row;
 use coterie_cli::harness::bench::row::{Cells, time};
-use coterie_cli::term;
+use coterie_cli::support::term;
 
 use super::outcome::{Bound, Compactions, Goal, Outcome};
 use crate::usage::Tables;

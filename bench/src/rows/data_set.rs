@@ -14,7 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use coterie_cli::harness::bench::clients::FAILED_BATCHES_MAX;
 use coterie_cli::harness::bench::request::Data;
 use coterie_cli::harness::bench::row;
-use coterie_cli::term;
+use coterie_cli::support::term;
 use serde::Deserialize;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::{ChildStdin, Command};

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use coterie_cli::bench::LoadArgs;
-use coterie_cli::exit::{Coded, Exit};
-use coterie_cli::term::Output;
-use coterie_cli::{args, exit, term};
+use coterie_cli::diagnosis::bench::LoadArgs;
+use coterie_cli::support::exit::{Coded, Exit};
+use coterie_cli::support::term::Output;
+use coterie_cli::support::{args, exit, term};
 use coterie_node::config::units;
 
 use super::lineup::BASELINES;

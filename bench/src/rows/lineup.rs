@@ -1,7 +1,7 @@
 //! The systems that the rows compare.
 
 use anyhow::Context as _;
-use coterie_cli::term;
+use coterie_cli::support::term;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::options::{Options, Peer};

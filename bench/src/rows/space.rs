@@ -7,7 +7,7 @@ use coterie_cli::harness::bench::clients::Shape;
 use coterie_cli::harness::bench::request::{Data, Workload};
 use coterie_cli::harness::load::concurrently;
 use coterie_cli::harness::load::draw::Distribution;
-use coterie_cli::term;
+use coterie_cli::support::term;
 use coterie_client::Client;
 use coterie_proto::Consistency;
 use futures_util::StreamExt as _;

@@ -23,7 +23,7 @@ use coterie_cli::harness::bench::clients::{FAILED_BATCHES_MAX, Shape};
 use coterie_cli::harness::bench::link::Link as _;
 use coterie_cli::harness::bench::request::Workload;
 use coterie_cli::harness::load::Measured;
-use coterie_cli::term;
+use coterie_cli::support::term;
 use coterie_proto::Consistency;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;

@@ -339,7 +339,7 @@ impl Rows<'_> {
         cases: &[Case<'_>],
         run: impl AsyncFnMut(usize) -> anyhow::Result<Measured>,
     ) -> Vec<anyhow::Result<Runs>> {
-        coterie_cli::term::note(format_args!("measuring {title}, {} …", self.size));
+        coterie_cli::support::term::note(format_args!("measuring {title}, {} …", self.size));
         Series { title, cases, pairs: self.options.pairs, is_strict: false }.run(run).await
     }
 

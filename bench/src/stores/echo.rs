@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use coterie_cli::exit::Exit;
 use coterie_cli::harness::bench::clients::Shape;
 use coterie_cli::harness::bench::link::Endpoints;
 use coterie_cli::harness::cluster::{this_program, threads_of};
-use coterie_cli::{shutdown, term};
+use coterie_cli::support::exit::Exit;
+use coterie_cli::support::{shutdown, term};
 use coterie_proto as proto;
 use coterie_proto::kv_server::{Kv, KvServer};
 use tokio::io::{AsyncBufReadExt as _, BufReader};

@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail};
 use coterie_cli::harness::bench::clients::Shape;
 use coterie_cli::harness::bench::link::{Endpoints, Link as _};
 use coterie_cli::harness::cluster::{Cluster, Durability, POLL_INTERVAL, Place, Plan, Process};
-use coterie_cli::term;
+use coterie_cli::support::term;
 use coterie_client::Connection;
 use coterie_proto::Consistency;
 

@@ -12,7 +12,7 @@ use coterie_cli::harness::bench::link::Link as _;
 use coterie_cli::harness::bench::request::Workload;
 use coterie_cli::harness::cluster::Signal;
 use coterie_cli::harness::load::{Done, Load, Operation as _};
-use coterie_cli::term;
+use coterie_cli::support::term;
 use coterie_proto::Consistency::Quorum;
 use tokio::time::sleep;
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use coterie_cli::harness::cluster::Signal;
-use coterie_cli::term;
+use coterie_cli::support::term;
 use coterie_client::{Client, Consistency, Options};
 
 use super::lab::{self, Lab, PATIENCE};

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use coterie_cli::harness::bench::request::Workload;
 use coterie_cli::harness::cluster::{Cluster, Signal};
 use coterie_cli::harness::load::latencies;
-use coterie_cli::term;
+use coterie_cli::support::term;
 use coterie_proto::StatusResponse;
 use tokio::time::sleep;
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use coterie_cli::harness::bench::request::Workload;
 use coterie_cli::harness::cluster::{Cluster, Signal};
 use coterie_cli::harness::load::{Done, Load};
-use coterie_cli::term;
+use coterie_cli::support::term;
 use coterie_client::{Client, Options, WriteOptions};
 
 use super::lab::{self, Lab, MIB, PATIENCE, Samples};

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::conditions::Conditions;
 use crate::harness::load::Measured;
-use crate::term;
+use crate::support::term;
 
 /// One element of `rows` in the JSON output. Times are in microseconds.
 #[derive(Clone, Debug, Serialize)]

@@ -149,7 +149,7 @@ impl Cluster {
             {
                 if began.elapsed() > LEVEL_WITHIN {
                     let level = level.feature_level;
-                    crate::term::note(format_args!(
+                    crate::support::term::note(format_args!(
                         "warning: {address} stays at feature level {level}"
                     ));
                     break;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::mixed::Writer;
 use crate::harness::load::{Load, Phases};
-use crate::term;
+use crate::support::term;
 
 /// The calibration ends at either limit. Its writes are read back too, so a fast machine stops early.
 const SPAN_MAX: Duration = Duration::from_millis(1500);

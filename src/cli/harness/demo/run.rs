@@ -17,8 +17,8 @@ use super::{plain, text, verify};
 use crate::harness::cluster::{Cluster, Signal};
 use crate::harness::load::{Done, Load, Phases};
 use crate::harness::verdict::{Fate, Histories, History};
-use crate::term;
-use crate::term::{Output, ProgressMeter};
+use crate::support::term;
+use crate::support::term::{Output, ProgressMeter};
 
 /// Bootstrap takes a second or two; a loaded machine may need longer.
 const READY_WITHIN: Duration = Duration::from_secs(60);

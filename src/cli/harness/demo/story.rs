@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use coterie_base::sync::lock;
 
-use crate::term;
-use crate::term::{Output, ProgressMeter};
+use crate::support::term;
+use crate::support::term::{Output, ProgressMeter};
 
 /// The clock of the demo, and the bar that lines must not tear. Cheap to clone.
 #[derive(Clone)]

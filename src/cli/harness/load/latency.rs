@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-use crate::term;
+use crate::support::term;
 
 /// Longer ones count as this: no request may take as long.
 const LONGEST: Duration = Duration::from_secs(3_600);

@@ -10,7 +10,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use coterie_cli::term;
+use coterie_cli::support::term;
 use futures_util::future::try_join_all;
 
 use self::flood::{Flood, Pace};

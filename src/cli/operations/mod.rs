@@ -1,0 +1,22 @@
+//! The commands that start, secure, change, repair and back up a cluster.
+
+pub(crate) mod accept_rollback;
+pub(crate) mod admin_commands;
+pub(crate) mod backup;
+pub(crate) mod backup_flaws;
+pub(crate) mod backup_summary;
+pub(crate) mod can_restart;
+pub(crate) mod completions;
+pub(crate) mod dev;
+pub(crate) mod heal;
+pub(crate) mod init;
+pub(crate) mod local;
+pub(crate) mod plan;
+pub(crate) mod repair;
+pub(crate) mod restore;
+pub(crate) mod restore_target;
+pub(crate) mod salvage;
+pub(crate) mod security;
+pub(crate) mod series;
+pub(crate) mod serve;
+pub(crate) mod zone_lookup;
