@@ -19,17 +19,18 @@ COPY Cargo.toml Cargo.lock ./
 COPY bench/Cargo.toml bench/
 COPY chaos/Cargo.toml chaos/
 COPY sim/Cargo.toml sim/
+COPY src/base/Cargo.toml src/base/
 COPY src/cli/Cargo.toml src/cli/
-COPY src/node/Cargo.toml src/node/
 COPY src/client/Cargo.toml src/client/
 COPY src/health/Cargo.toml src/health/
+COPY src/node/Cargo.toml src/node/
+COPY src/proto/Cargo.toml src/proto/
+COPY src/protocol/Cargo.toml src/protocol/
 COPY src/redis/Cargo.toml src/redis/
 COPY src/store/Cargo.toml src/store/
-COPY src/protocol/Cargo.toml src/protocol/
-COPY src/proto/Cargo.toml src/proto/
-COPY src/base/Cargo.toml src/base/
-RUN mkdir src bench/src chaos/src sim/src \
+RUN mkdir bench/src chaos/src sim/src \
     && touch src/lib.rs bench/src/lib.rs chaos/src/lib.rs sim/src/lib.rs \
+    && for crate in src/*/; do touch "${crate}lib.rs"; done \
     && echo 'fn main() {}' | tee build.rs >src/main.rs \
     && cargo build --release --locked --package coterie
 COPY . .
@@ -40,7 +41,7 @@ ARG PGO=false
 # Cargo compares modification times, and the copied files are older than the empty ones.
 # The symbol table is a fifth of the binary. Without it, a panic still names its file and line.
 # Packed relocations save another megabyte. They need glibc 2.36.
-RUN touch build.rs src/lib.rs src/main.rs \
+RUN touch build.rs src/*.rs src/*/lib.rs \
     && pack=-Clink-arg=-Wl,-z,pack-relative-relocs \
     && if [ "$PGO" = true ]; then \
         rustup component add llvm-tools && RUSTFLAGS=$pack .ci/pgo && mv target/pgo/coterie target/release/coterie; \

@@ -5,12 +5,11 @@ use std::process::Command;
 use std::{env, fs};
 
 /// What the binary is made of, as Git pathspecs.
-const SOURCES: [&str; 8] = [
+const SOURCES: [&str; 7] = [
     "Cargo.lock",
     "Cargo.toml",
     "build.rs",
     "config/coterie.toml",
-    "proto",
     "src",
     ":!*tests.rs",
     ":!*/tests/*",

@@ -14,7 +14,7 @@ fn stages_of_all() -> String {
         let line = SCRIPT.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix("=("));
         line.unwrap().trim_end_matches(')').split(' ')
     };
-    let stages = ["quick", "beside", "static", "dynamic", "slow"].into_iter().flat_map(list);
+    let stages = ["quick", "beside", "dynamic", "slow"].into_iter().flat_map(list);
     let body = |stage: &str| {
         let start = format!("\nstage_{}() {{", stage.replace('-', "_"));
         SCRIPT.split_once(&start).unwrap().1.split("\n\n").next().unwrap()

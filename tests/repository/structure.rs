@@ -1,8 +1,7 @@
 //! The rules for source files that the compiler cannot check.
 
-use std::assert_matches;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{assert_matches, fs};
 
 use proptest::test_runner::{Config, RngSeed};
 
