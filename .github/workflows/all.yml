@@ -30,3 +30,12 @@ jobs:
           seed=$((100000000 + GITHUB_RUN_NUMBER * 10000))
           echo "to repeat this run: FIRST_SEED=$seed PROPTEST_RNG_SEED=$seed .ci/run all"
           FIRST_SEED=$seed PROPTEST_RNG_SEED=$seed .ci/run all
+
+  install:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container: rust:1.100-bookworm
+    steps:
+      - uses: actions/checkout@v7
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/run install

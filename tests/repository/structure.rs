@@ -100,6 +100,28 @@ fn worker_components_import_only_what_lies_below_them() {
 }
 
 #[test]
+fn a_module_of_the_node_imports_only_those_below_it() {
+    // The map in the crate's documentation lists the modules from the top down.
+    let library = fs::read_to_string(root().join("src/node/lib.rs")).unwrap();
+    let rows = library.lines().filter_map(|line| line.strip_prefix("//!   "));
+    let modules: Vec<&str> = rows.filter_map(|row| row.split(' ').next()).collect();
+    assert!(modules.contains(&"ports"), "the map was not understood: {modules:?}");
+
+    let mut wrong = vec![];
+    for (path, text) in sources("src/node") {
+        let own = Path::new(path.iter().nth(2).unwrap()).file_stem().unwrap();
+        let above = modules.iter().position(|module| own == *module).unwrap_or(0);
+        let code = without_comments(&text);
+        for module in &modules[..above] {
+            if code.contains(&format!("crate::{module}")) {
+                wrong.push(format!("{} imports {module}", path.display()));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
 fn the_chaos_harness_knows_only_what_clients_know() {
     let mut wrong = vec![];
     for (path, text) in sources("chaos/src") {
