@@ -247,6 +247,7 @@ impl Advice {
 #[doc(hidden)]
 impl WayOut {
     /// Adds to the phrase, where a list of several ways would leave its purpose open.
+    #[must_use]
     pub fn followed_by(self, words: &str) -> Self {
         Self { text: format!("{} {words}", self.text), ..self }
     }

@@ -3,14 +3,20 @@
 //! A release can add fields, variants and methods. End each message that you construct with
 //! `..Default::default()`, each pattern with `..`, and each `match` with a wildcard arm.
 
-#![allow(missing_docs, clippy::all, clippy::pedantic)]
+#![warn(missing_docs)]
 
 mod accessors;
 pub(crate) mod codec;
 mod conflict;
 mod entry;
 
-include!("generated/coterie.v1.rs");
+#[allow(missing_docs, clippy::all, clippy::pedantic)]
+mod generated {
+    include!("generated/coterie.v1.rs");
+}
+
+pub use self::generated::*;
+
 /// The encoded descriptors, for reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
 /// The domain of the `google.rpc.ErrorInfo` in every error.
