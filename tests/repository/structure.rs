@@ -13,7 +13,8 @@ fn sources(folder: &str) -> Vec<(PathBuf, String)> {
     let read = |path: &PathBuf| {
         (path.strip_prefix(root()).unwrap().to_owned(), fs::read_to_string(path).unwrap())
     };
-    files(&root().join(folder), "rs").iter().map(read).collect()
+    let is_handwritten = |path: &&PathBuf| !path.starts_with(root().join("src/proto/generated"));
+    files(&root().join(folder), "rs").iter().filter(is_handwritten).map(read).collect()
 }
 
 fn without_comments(text: &str) -> String {

@@ -236,8 +236,13 @@ fn unknown_metrics(page: &Page, source: &str) -> Vec<String> {
             ["", "_bucket", "_count", "_sum"].iter().filter_map(|end| name.strip_suffix(end));
         families.any(|family| source.contains(&format!("\"{family}\"")))
     };
+    let is_crate = |name: &str| root().join("src").join(name.trim_prefix("coterie_")).is_dir();
     let named: BTreeSet<&str> = page.code().flat_map(identifiers).filter(is_metric).collect();
-    named.iter().filter(|name| !exists(name)).map(|name| format!("no metric {name}")).collect()
+    named
+        .iter()
+        .filter(|name| !exists(name) && !is_crate(name))
+        .map(|name| format!("no metric {name}"))
+        .collect()
 }
 
 fn identifiers(code: &str) -> impl Iterator<Item = &str> {
