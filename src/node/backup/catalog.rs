@@ -95,6 +95,7 @@ pub fn list(root: &Path) -> anyhow::Result<Vec<Stored>> {
     found.cold_sort_by(|a, b| a.name.cmp(&b.name));
     let (mut sorted, named): (Vec<Stored>, Vec<Stored>) =
         found.into_iter().partition(|stored| stored.time.is_some());
+    // The other backups have no time in their names, so the start times in the manifests place them in the series.
     for stored in named.into_iter().rev() {
         let is_older = |it: &Stored| it.began_ms().is_some() && it.began_ms() < stored.began_ms();
         let at = sorted.iter().rposition(is_older).map_or(0, |older| older + 1);

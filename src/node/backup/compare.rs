@@ -75,6 +75,7 @@ impl BackupCursor {
     /// Whether the backup has every value of `entry`. Entries must come in the cluster's order.
     async fn contains(&mut self, entry: &BackupEntry) -> anyhow::Result<bool> {
         let partition = entry.partition(self.cluster_partitions);
+        // The backup is read past the entry's partition, because the key can be anywhere within it.
         while self.reached <= Some(entry.partition(self.backup_partitions))
             && let Some(batch) = self.batches.recv().await
         {

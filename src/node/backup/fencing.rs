@@ -1,4 +1,6 @@
 //! Carries the highest ballot from one cluster to another, so that fencing tokens keep rising.
+//!
+//! A register's version serves as a fencing token, and its upper 32 bits are the Paxos ballot of the write.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! Decides whether a backup is whole. Retention, listing, verification and restore all ask here.
+//! Decides whether a backup is *whole*: neither torn nor incomplete. Retention, listing, verification and restore all
+//! ask here.
 //!
 //! The answer comes from the manifest alone. All formats record three of the flaws only as warnings, so the
 //! parts of those sentences that are named below belong to the format.

@@ -57,6 +57,8 @@ impl HintWait {
                 pending.down.extend(node.member().home.then(|| name.clone()));
                 continue;
             };
+            // A new hint can hold an old sibling, and then looks old. So a target that has once had no old hints is
+            // not awaited again. A damaged hint is not awaited either.
             let earlier = self.targets.get(name);
             let is_old = |held: &&TargetHints| {
                 held.hints > held.damaged
@@ -84,6 +86,7 @@ impl HintWait {
                 has_uncounted = true;
             }
         }
+        // All uncounted hints together stand for one more target that is behind.
         pending.hides_writes = behind.len() + usize::from(has_uncounted) >= self.quorum;
         pending
     }

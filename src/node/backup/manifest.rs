@@ -29,7 +29,7 @@ pub(super) const FORMAT_REGISTERS: u32 = 2;
 const FORMAT_DELETES: u32 = 3;
 /// Starts the position of a backup that has all ordinary keys. The register scan's token follows.
 pub(super) const REGISTERS_POSITION: &[u8] = b"registers:";
-/// Covers the takeovers after a backup, each of which raises a ballot by one.
+/// The source cluster may have raised its ballots after the backup, whenever a partition got a new proposer.
 const BALLOT_HEADROOM: u32 = 1 << 20;
 /// Partition ranges that a warning names. The manifest lists all of them.
 const RANGES_NAMED_MAX: usize = 8;

@@ -5,6 +5,10 @@
 //! ```
 //!
 //! Backup and restore use only the client API. `docs/internals/backup-format.md` specifies the format.
+//!
+//! A *register* is a key that changes by consensus. The items of a register group, or the registers with the same
+//! hash tag, can change in one transaction. A restore therefore treats each such set as one *unit*. A *series* is a
+//! directory of backups that are named by their start time.
 
 pub(crate) mod block;
 pub mod catalog;

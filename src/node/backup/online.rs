@@ -1,4 +1,7 @@
 //! Copies a running cluster into a backup, with a quorum scan.
+//!
+//! A node shows a register group as of one instant by keeping a *snapshot* between pages. If that is lost, the group
+//! is *torn*: it may show half of a transaction.
 
 use std::time::{Duration, Instant};
 
@@ -43,6 +46,8 @@ impl Pages {
     /// Starts after `position`. The scan fails once it has made no progress for `patience`.
     pub(super) fn new(client: &Client, patience: Duration, position: &[u8]) -> Self {
         let position = Bytes::copy_from_slice(position);
+        // A plain write that a later one has won over is left out. A restore would write it with a context, which
+        // would put the key in conflict.
         let options = ScanOptions {
             consistency: Some(Consistency::Quorum),
             page_token: position.clone(),
@@ -161,6 +166,7 @@ pub async fn back_up(
             }
         };
         let report = scan.scan.take_group_report();
+        // A second scan can get a new snapshot, but it would meet a group that a restore has closed again.
         if report.is_torn() && !report.has_closed {
             let earlier = if rewinds.0 == writer.position() { rewinds.1 } else { 0 };
             if earlier < REWINDS_MAX {

@@ -276,6 +276,7 @@ impl Job {
         };
         let seed = seed ^ self.read.as_deref().map_or(0, xxh3_64);
         let request_id = xxh3_128_with_seed(key.bytes(), seed.wrapping_add(round as u64));
+        // Merges can grow a key beyond the limits on siblings and record size, so `copies_sibling` relaxes those.
         let has_siblings = self.entry.live(now_ms).count() > 1 || self.entry.has_delete(now_ms);
         SetEntry {
             key: key.bytes().clone(),

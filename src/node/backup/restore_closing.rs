@@ -25,6 +25,8 @@ impl<'a> Closing<'a> {
         } else {
             selection.patterns.is_empty() && selection.database.is_none()
         };
+        // The hash is the same whenever this restore is repeated. Its low bit keeps it from being `ANY_OWNER`, which
+        // is 0.
         let owner = if has_all && *mode == Mode::Replace && !unit.is_partial {
             ClosedUnit::ANY_OWNER
         } else {

@@ -41,6 +41,7 @@ impl Difference {
     fn add(&mut self, entry: &BackupEntry, present: Option<(&str, &Bytes)>, now_ms: u64) -> bool {
         let is_changed =
             present.is_some_and(|it| it != (entry.kind.name(), &entry.values[0].bytes));
+        // An expired entry would not be restored, so another value in its place counts as a newer item.
         let is_live = entry.values[0].is_live(now_ms);
         self.saved += 1;
         if is_live {
@@ -107,6 +108,7 @@ pub(super) async fn visit(
         }
         return Ok(found);
     }
+    // The scan and the backup both ascend by name, so one pass over each compares them.
     let mut saved = Saved::of(restore, unit)?;
     for prefix in prefixes {
         let prefix = register_item::encode(&unit.tag, prefix)?;

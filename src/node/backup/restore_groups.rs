@@ -182,6 +182,7 @@ async fn write_unit(
     is_closed: bool,
 ) -> anyhow::Result<Batch> {
     let compare = async || Box::pin(restore_difference::find(restore, unit, prefixes)).await;
+    // A unit whose changes are kept is compared again, because an application may have written before it was closed.
     if !keeps_changes(restore, unit) {
         restored.deleted_items = restore_difference::delete_others(restore, unit, prefixes).await?;
     } else if is_closed {

@@ -75,6 +75,7 @@ pub fn prune(root: &Path, source: &Source, keep: u32) -> anyhow::Result<Pruned> 
             BackupState::Unfinished(_) => None,
             BackupState::Finished(ref manifest) => {
                 let day = day_of(&stored, manifest);
+                // Once the quota of whole backups has no room for this day, flawed and empty ones of that age go too.
                 let is_recent = whole.wants(day);
                 let own = match (manifest.totals.entries(), Flaws::of(manifest).is_whole()) {
                     (0, _) => &mut empty,

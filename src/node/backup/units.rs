@@ -22,7 +22,8 @@ use super::selection::Selection;
 
 /// The units of a batch are written concurrently.
 const BATCH_UNITS: usize = 32;
-/// The tagged keys of a partition that are held in memory.
+/// The bytes of a partition's tagged keys that are held in memory. Beyond this, the units so far are passed on, so a
+/// tag can be split into several.
 const TAGGED_BYTES_MAX: usize = 64 << 20;
 
 pub(super) enum Work {
@@ -231,6 +232,7 @@ impl Sorter {
             self.end_tags();
         }
         let TaggedKeys { by_tag, large, bytes, .. } = &mut self.tagged;
+        // The unit of a large tag reads this entry from the backup itself.
         if large.contains(&tag) {
             return Ok(());
         }

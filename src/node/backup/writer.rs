@@ -96,6 +96,7 @@ impl Writer {
             changed_groups.cold_sort();
             changed_groups.dedup();
         }
+        // `finish` adds one warning that names all changed groups, so only the report's other warnings are kept here.
         report.changed.clear();
         for warning in report.warnings() {
             warnings.retain(|it| *it != warning);
@@ -185,6 +186,7 @@ impl Writer {
             block: BlockEncoder::default(),
             file: None,
         };
+        // The checkpoint is replaced first, because that of an abandoned backup still lists the files that go next.
         writer.store_checkpoint()?;
         let unlisted = (writer.manifest.files.len()..usize::MAX).map(DataFile::name_at);
         for path in unlisted.map(|name| dir.join(name)).take_while(|path| path.exists()) {

@@ -1,4 +1,4 @@
-//! What is wrong with a configuration: everything at once, so that it is mended at once.
+//! The errors of a configuration. All are reported together, so that the operator can fix them in one pass.
 
 use std::fmt;
 

@@ -66,7 +66,7 @@ const RECORD_BYTES_MAX: u64 = 48 << 20;
 const RECORD_BYTES_BESIDE: u64 = 64 << 10;
 /// Bytes a second below which comparing, rebuilding or scrubbing would take for ever.
 const RATE_MIN: u64 = 64 << 10;
-/// The most nodes that may found a cluster: all of them must have been seen once.
+/// The most initial members. Bootstrap waits until it has seen all of them.
 const FOUNDERS_MAX: u64 = 100;
 /// The pause between two attempts to resolve a name.
 const RETRY_EVERY: Duration = Duration::from_millis(250);
@@ -233,6 +233,7 @@ fn security(layers: &mut Layers) -> SecuritySettings {
             .map(|it| it.0)
             .collect(),
     };
+    // An operator who names security files and no mode expects a secured node, so the default does not apply.
     let is_chosen = layers.is_set("security.mode") && !layers.has_refused("security.mode");
     if security.names_files() && !is_chosen {
         security.mode = SecurityMode::Enforced;
@@ -266,7 +267,7 @@ fn recovery(layers: &mut Layers) -> Consent {
 }
 
 fn redis(layers: &mut Layers, [standalone, cluster]: [Option<SocketAddr>; 2]) -> Redis {
-    // A script blocks its worker, so it must end well within the default replica timeout.
+    // The upper bound keeps a script well within the default replica timeout.
     let (least, most) = (Duration::from_millis(1), Duration::from_millis(100));
     let texts = |labels: Vec<Label>| labels.into_iter().map(|it| it.0).collect::<Vec<_>>();
     let mut listener = |listen, listen_key, advertise_key| RedisListener {
@@ -367,6 +368,7 @@ fn stand_in() -> NodeName {
 impl Listen {
     /// Also returns `listen.redis` and `listen.redis_cluster`.
     fn of(layers: &mut Layers, mode: SecurityMode) -> (Self, [Option<SocketAddr>; 2]) {
+        // A Redis port that is "auto" stays closed here. `coterie serve` opens it if it finds it free.
         let redis: [(_, Option<Address>); 2] = ["listen.redis", "listen.redis_cluster"]
             .map(|key| (key, if is_auto(layers, key) { None } else { layers.get(key) }));
         let insecure: bool = layers.get("listen.insecure");

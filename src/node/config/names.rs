@@ -94,6 +94,8 @@ impl Names {
                     || (listen.is_ipv6() && listen.ip().is_unspecified())
             })
         };
+        // In order, it prefers the listener's own address, a local one, the listener's IP version (or else IPv4), and
+        // one that is not loopback.
         let rank = |address: &SocketAddr| {
             (
                 listen.is_some_and(|listen| listen.ip() != address.ip()),

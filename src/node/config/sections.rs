@@ -66,10 +66,10 @@ pub struct Advertise {
     pub admin: HostPort,
 }
 
-/// How the cluster comes about.
+/// How the cluster is bootstrapped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bootstrap {
-    /// Those who found it; sorted, each once, at least one.
+    /// The initial members: sorted, distinct, and at least one.
     pub founders: Vec<NodeName>,
     /// Where to look for other nodes.
     pub seeds: Vec<Seed>,
@@ -80,9 +80,9 @@ pub struct Bootstrap {
 /// How data is spread.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replication {
-    /// N.
+    /// The replication factor.
     pub replicas: u8,
-    /// Q.
+    /// The number of partitions.
     pub partitions: u16,
     /// How many zones must store a write before it is acknowledged; none if that follows from the placement.
     pub min_zones: Option<MinZones>,
@@ -103,7 +103,7 @@ pub struct Storage {
     pub record_cache: u64,
 }
 
-/// What is too much.
+/// The limits on values, records and concurrent requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Bytes of a value.
@@ -141,11 +141,11 @@ pub struct Timeouts {
     pub request: Duration,
     /// A replica's answer.
     pub replica: Duration,
-    /// A replica's answer before one more is asked.
+    /// How long a read waits for a replica before it asks one more.
     pub hedge: Duration,
 }
 
-/// What is kept for others.
+/// Hinted handoff.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hints {
     /// Bytes on this node.
@@ -174,12 +174,12 @@ pub struct Scrub {
     pub bytes_per_second: u64,
 }
 
-/// How dead records go.
+/// Tombstone garbage collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Collection {
-    /// How often they are looked for; zero: never.
+    /// How often a node searches for deleted and expired records. Zero means never.
     pub interval: Duration,
-    /// The rest between two pages of looking.
+    /// The pause between two pages of that search.
     pub rest: Duration,
 }
 
@@ -195,11 +195,11 @@ pub struct Runtime {
 pub struct Log {
     /// A filter that `tracing_subscriber::EnvFilter` accepts.
     pub level: String,
-    /// For whom.
+    /// Text or JSON.
     pub format: LogFormat,
 }
 
-/// What is told to a collector.
+/// The export of spans and metrics to an OpenTelemetry collector.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Telemetry {
     /// Where spans and metrics are sent; none: nowhere.

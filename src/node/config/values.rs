@@ -55,7 +55,7 @@ pub(super) struct AutoZones(pub Option<MinZones>);
 /// How an [`AutoSize`] or [`AutoZones`] without a value is written.
 pub(super) const AUTO: &str = "auto";
 
-/// A part of one.
+/// A fraction from 0 to 1.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Ratio(pub f64);
 

@@ -27,7 +27,7 @@ use crate::security::gossip::Sessions;
 
 /// The largest datagram that UDP can carry.
 const DATAGRAM_BYTES_MAX: usize = 65_535;
-/// The loop turns at least this often, so that one can see that it does.
+/// The loop updates its heartbeat at least this often, so that the liveness probe can tell idle from stuck.
 const BEAT_EVERY_MICROS: u64 = 1_000_000;
 /// A longer delay counts as a stall: the node has missed probes, so peers may suspect it.
 const STALL_MICROS: u64 = 1_000_000;
@@ -60,7 +60,7 @@ pub trait Outlet: Send + Sync + 'static {
     fn reject(&self, conn: ConnId, reason: String);
     /// Makes changes durable; answered by [`Mail::Stored`] or [`Mail::Refused`].
     fn persist(&self, id: u64, changes: Vec<Change>);
-    /// Keeps changes when convenient; not answered.
+    /// Stores changes that nobody waits for, such as the commit numbers of peers. It is not answered.
     fn note(&self, changes: Vec<Change>);
     /// Tells all workers.
     fn view(&self, view: Arc<View>);
@@ -74,7 +74,7 @@ pub trait Outlet: Send + Sync + 'static {
     fn come_back(&self, reason: String);
     /// The node has left the ring: it must stop, and has done what it was told to.
     fn decommissioned(&self, reason: String);
-    /// An operator's order was carried out, or refused.
+    /// An admin command was carried out, or refused.
     fn answer(&self, id: AdminCommandId, answer: Result<Agreed, Refusal>);
 }
 

@@ -15,6 +15,9 @@
 //! - the effects of one step are carried out, in order, before the next step;
 //! - changes reach the committer one batch at a time: a batch that was refused is tried again
 //!   before a later one is begun, so that an old value never comes after a newer one.
+//!
+//! The *control core* is the state machine for bootstrap, membership and placement. The *committer* is the thread
+//! that makes changes durable, and the *streams* are the TCP connections between nodes.
 
 mod clock;
 mod driver;

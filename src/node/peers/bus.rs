@@ -1,4 +1,7 @@
 //! Drives the broadcast core on a task of its own, so that no stream waits for subscribers.
+//!
+//! That core takes Redis messages and scripts to every node, and detects lost messages. Its calls share the streams
+//! with replication, so a *window* bounds the weight of those that a node runs at a time.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

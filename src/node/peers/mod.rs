@@ -25,6 +25,9 @@
 //!
 //! Batching needs no timer. Senders encode into the stream's queue, and the writer takes the whole queue for one write.
 //! Meanwhile, the next batch accumulates.
+//!
+//! The *control core* is the state machine for membership. A *hello* is the first frame of each side, and identifies
+//! it.
 
 pub(crate) mod bus;
 mod busy;

@@ -667,6 +667,7 @@ async fn farewell(dialled: bool, ended: &Ended, write: &mut Writer) {
     {
         return;
     }
+    // The peer's control core reads the word before the colon as a rejection code, and "stranger" is one of those.
     let reason = match ended {
         Ended::Rejected(reason) => reason.clone(),
         Ended::Unauthenticated(reason) => format!("stranger: {reason}"),

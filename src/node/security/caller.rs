@@ -68,6 +68,7 @@ impl Caller {
         } else {
             self.by_certificate(snapshot, UnixTime::now())
         };
+        // A token takes precedence over a certificate, but an invalid or revoked certificate is always an error.
         match (header, by_certificate) {
             (None, outcome) | (_, outcome @ Err(AuthError::Certificate(_))) => outcome,
             (Some(header), _) => {

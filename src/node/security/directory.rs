@@ -5,6 +5,8 @@
 //!   clients/USER.token  USER.crt  USER.key                   what clients read
 //!   private/ca.key  issued.txt                               what only these commands read
 //! ```
+//!
+//! A *stem* is the path of a certificate and its key in this directory, without `.crt` or `.key`.
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
@@ -41,7 +43,8 @@ const KEYRING_HEADER: &str = "# The first key encrypts gossip. Every key decrypt
 const NEXT_KEY: &str = "# next";
 const USER_NAME_MAX: usize = 64;
 
-/// A security directory. Each method either changes all of its files or fails before the first.
+/// A security directory. A change is staged in temporary files and then renamed into place, so a full disk changes
+/// nothing. The renames of several files are not atomic.
 #[derive(Clone, Debug)]
 pub struct Directory(PathBuf);
 
@@ -289,6 +292,8 @@ impl Directory {
             Step::Use => {
                 let authority = self.authority(NEXT_CA_KEY)?;
                 self.reissue(&authority, &access, &self.in_use(&access)?, None)?;
+                // The key is renamed last, so the step still counts as pending and can be repeated after an
+                // interruption.
                 files::rename(&next, &self.0.join(CA_KEY))?;
             }
             Step::Remove => {

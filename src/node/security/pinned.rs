@@ -1,5 +1,7 @@
 //! Trust in a server whose own certificate is in the bundle. Chain verification rejects the usual
 //! self-signed certificate, because `openssl req -x509` marks it as a CA.
+//!
+//! Only the import from a Redis server uses this. Connections to nodes do not.
 
 use std::sync::Arc;
 

@@ -60,9 +60,9 @@ use crate::ports::node::{
 use crate::security::Security;
 use crate::telemetry::Traces;
 
-/// So long after the store has refused something the node calls itself ready again.
+/// The node is not ready for this long after the store has refused a commit for lack of space.
 const REFUSED_FOR: Duration = Duration::from_secs(10);
-/// Tables of less than this say nothing of what a partition holds: as much may be in the journal only.
+/// Below this size, the tables do not show what a partition holds, because as much may be only in the journal.
 const TABLE_BYTES_TELLING: u64 = 128 << 20;
 
 /// When each loop turned last, in microseconds of the node's clock.
@@ -129,7 +129,8 @@ impl NodeHandle {
         self.0.node.host.stats().in_flight
     }
 
-    /// Looks after the store; may wait for the disk.
+    /// Runs the store's upkeep, and tells the workers what follows from it: whether the disk is full or low, and how
+    /// much memory the block cache has taken from their record caches. It may wait for the disk.
     pub(super) fn tidy_store(&self) {
         self.0.store.tidy();
         let is_full = self.0.store.reserve().is_some_and(|it| it.is_full);
@@ -195,7 +196,7 @@ impl NodeHandle {
         self.0.majority.update(&self.core())
     }
 
-    /// Times how long the node has been cut off.
+    /// Times how long the node has been cut off, and signals the ports to disconnect their clients while that lasts.
     pub(super) fn check_cut_off(&self) {
         let is_cut = !self.reaches_all_members()
             && self.0.quorums.is_cut_off(&self.placements(), &self.members());
@@ -234,7 +235,7 @@ impl NodeHandle {
         if let Some(hang) = lock(&shared.disk).hang() {
             return Some(NotReady::other(hang));
         }
-        // Before the core is locked: workers are locked for it.
+        // This waits for the workers' locks. Doing that while the control core is locked would delay gossip.
         let serves = shared.node.host.is_serving();
         let core = self.core();
         let not_ready = core.why_not_ready();
@@ -670,7 +671,7 @@ fn rebuilding(
     if lost == 0 {
         return None;
     }
-    // Of one that was just given up it may not be known yet that it need not be rebuilt.
+    // A partition that has just moved away may still count as lost, so `lost` can exceed `partitions`.
     let all = partitions.max(lost);
     let mut sentence = format!(
         "{lost} of {all} partitions are being rebuilt and do not count toward read quorums"

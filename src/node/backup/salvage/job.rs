@@ -172,6 +172,7 @@ impl Salvage {
                     }
                 }
             }
+            // This only starts a new data file when one is due. A salvage is never resumed, so it has no position.
             writer.advance(&[])?;
             progress(partition.ordinary().0 + 1);
         }
@@ -322,6 +323,7 @@ impl Salvage {
             known.filter_map(|(source, it)| ghosts_known_after(source, it, partition, closed));
         let known_after = known.min().unwrap_or(closed);
         let (mut coverage, uses) = judge(&facts, &replicas, known_after);
+        // A majority proves nothing about writes that only the skipped engine had.
         if coverage == Coverage::Majority && self.omits_quarantined(&parts, &uses) {
             coverage = Coverage::Minority;
         }

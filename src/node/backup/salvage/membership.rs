@@ -183,6 +183,7 @@ fn standing(
     if cluster.ids.get(name) != Some(id) {
         return Err("its node had not been admitted to the cluster".to_owned());
     }
+    // Members remember each other's commit numbers. A higher one than the disk has shows that it was rolled back.
     let remembers_more = |other: &&Source| {
         let heard = other.cluster.as_ref().and_then(|cluster| cluster.commits.get(id));
         heard.is_some_and(|heard| *heard > source.store.last_commit)

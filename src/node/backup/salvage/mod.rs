@@ -18,6 +18,10 @@
 //! - A partition is reported as complete only if the backup has every write that a majority of its
 //!   replicas stored, or a successor.
 //! - Memory holds one record per copy, one journal, and a few bytes per partition.
+//!
+//! A *source* is one storage engine, current or quarantined. Its *streams* are its own replicas, its hints for each
+//! target, and its quarantined records. A *copy* is what one stream has of one partition. A *cut* lists the records
+//! that a tombstone GC round removed, and its *ghosts* are the writes that those records had superseded.
 
 mod coverage;
 mod job;

@@ -80,6 +80,7 @@ impl Files {
         // A node dials its own address if that is a seed, and a few connections may be ending.
         let peers_min = nodes.max(NODES_AT_MIN) + 2;
         let needed = 2 * peers_min + QUERIES.0 + TABLES.0;
+        // Clients get the largest share, but never what peers, queries and tables need at least.
         let clients = (limit / 2).min(rest / 3 * 2).min(rest.saturating_sub(needed));
         let clients = clients.clamp(1, CLIENTS_MAX);
         let spare = rest.saturating_sub(clients + needed);

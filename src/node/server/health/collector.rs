@@ -39,7 +39,7 @@ pub(crate) trait LocalNode: NodeApi {
     fn accept_own_rollback(&self);
 }
 
-/// What a node needs to collect views.
+/// What a node needs to collect views, and the recent events that its own report shows, such as failed reads.
 pub(crate) struct Collector {
     pub(crate) calls: PeerCalls,
     pub(crate) timeline: Timeline,
@@ -156,7 +156,7 @@ async fn ask(node: impl LocalNode, member: MemberStatus, request: CollectRequest
         Ok(id) if member.reachable => {
             Reply { direct: false, report: calls.call(node.outlet(), id, request).await }
         }
-        // This call is plaintext.
+        // A member without a stream is asked on its client port. That call is plaintext, so a secured node skips it.
         _ if *mode == Mode::Off => {
             let _permit = queries.acquire().await;
             let report = ask_directly(&member.client_address, request).await;

@@ -12,8 +12,9 @@ pub(crate) const STUCK_AFTER: Duration = Duration::from_secs(10);
 /// A read or a write without progress for this long stops the node.
 const EXIT_AFTER: Duration = Duration::from_secs(60);
 
-/// How long writes and reads have made no progress. Each grows by at most [`CHECK_EVERY`] in a
-/// check, so the time that a process was paused does not count.
+/// How long writes and reads have made no progress. The time that a process was paused must not count, so each grows
+/// by at most [`CHECK_EVERY`] in a check. The committer reports elapsed time, which `check` limits. The stall of a
+/// read needs no limit here, because `WatchedStore::check` adds only one period in each call.
 #[derive(Debug, Default)]
 pub(crate) struct DiskWatch {
     write: Duration,
@@ -21,8 +22,8 @@ pub(crate) struct DiskWatch {
 }
 
 impl DiskWatch {
-    /// Takes the committer's state and the longest stall of a read. Returns why the node must stop,
-    /// if it must.
+    /// Takes the committer's state, and the longest stall of a read from `WatchedStore::check`. Returns why the node
+    /// must stop, if it must.
     pub fn check(&mut self, committer: Beat, read: Duration) -> Option<&'static str> {
         self.read = read;
         self.write = match committer {

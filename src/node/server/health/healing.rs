@@ -1,4 +1,6 @@
 //! Changes the healing policy, and waits until the cluster has agreed.
+//!
+//! *Healing* removes a member that has been down for too long. Its policy is an entry in the membership log.
 
 use std::time::{Duration, Instant};
 

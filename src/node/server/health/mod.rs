@@ -1,4 +1,8 @@
 //! What a node knows about its own health, and the reports that it exchanges with its peers.
+//!
+//! A *report* is one node's state, as a `NodeReport`. A *collection* asks the nodes for their reports, and its result
+//! is a *cluster view*. That is unrelated to the workers' `View`, which holds the placement. A member is `home` if a
+//! live placement version includes its name with its node ID.
 
 pub(super) mod availability;
 pub(super) mod collector;

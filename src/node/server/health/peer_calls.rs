@@ -147,7 +147,8 @@ impl PeerCalls {
         outlet.send(peer, self.probe.clone());
     }
 
-    /// Probes those of `peers` that were not heard recently, and returns those that do not answer.
+    /// Probes those of `peers` whose last frame is old, and returns those that do not answer. A peer that has never
+    /// sent a frame is neither probed nor returned.
     pub(crate) async fn silent(
         &self,
         send: impl Fn(NodeId, Bytes),
@@ -188,7 +189,8 @@ impl PeerCalls {
         state.heard.retain(|id, _| keep(*id));
     }
 
-    /// Forgets those of all other peers.
+    /// The announcements of the `live` peers. It forgets those of all others, but not that a peer has closed its
+    /// ports, which `last_reports` shows.
     pub(crate) fn announcements(&self, live: &[NodeId]) -> SmallMap<NodeId, Announcement> {
         let announced = |(id, ports): (&NodeId, &RedisPorts)| Some((*id, ports.announcement()?));
         let redis = &mut lock(&self.state).redis;

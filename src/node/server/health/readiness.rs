@@ -23,7 +23,8 @@ const ALONE_WARNING_AFTER: Duration = Duration::from_secs(8);
 /// The warning that a node is alone is repeated this often.
 const ALONE_WARNING_EVERY: Duration = Duration::from_secs(60);
 
-/// Runs for as long as the node does.
+/// Runs until the node begins to stop. It also drives two periodic checks: whether the node is cut off, and the
+/// threshold for slow requests.
 pub(crate) async fn watch(handle: NodeHandle) {
     // The latch must be set even if no probe arrives while the majority is there.
     let track_majority = async {

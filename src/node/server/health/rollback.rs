@@ -1,4 +1,7 @@
 //! Reports the wait for a witness, and takes an operator's consent to the nodes that need it.
+//!
+//! A *witness* is a member that was connected to a node when it stopped, and so can tell whether its disk is an old
+//! copy.
 
 use coterie_health::awaits_witness;
 use coterie_proto::{AcceptedRollback, NodeReport, NodeView};

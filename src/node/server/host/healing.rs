@@ -1,4 +1,7 @@
 //! The workers' part in healing: the progress of an early copy, and the late delivery of a removed node's writes.
+//!
+//! *Healing* removes a member that has been down for too long. Before that, an *early copy* sends its partitions to
+//! their new replicas.
 
 use coterie_protocol::wire::PlacementTag;
 use coterie_protocol::worker::{LateOutcome, LateWrite, WorkerInput};

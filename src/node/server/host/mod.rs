@@ -18,6 +18,9 @@
 //! - nothing that is done under the lock waits for the disk or runs a script (`script_pool.rs`);
 //! - streams' writers are woken once for a batch of inputs, after the lock is free;
 //! - once the node has failed, no worker is stepped, so nothing more is acknowledged.
+//!
+//! A *worker* is the state machine that runs the data path for a share of the partitions. A request's *allowance* is
+//! the size of the largest record that it may handle. One that finds a larger record ends as `Oversized`.
 
 mod healing;
 pub(super) mod hosted;
@@ -498,7 +501,8 @@ impl<C: HostedWorker> Host<C> {
         sum
     }
 
-    /// How many writes this node has acknowledged as unchecked.
+    /// How many writes without a context were acknowledged although they did not read, or were not stored by, a
+    /// majority.
     pub(super) fn unchecked_writes(&self) -> u64 {
         self.0.unchecked.load(Ordering::Relaxed)
     }

@@ -395,6 +395,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
                 around.control.input(ControlInput::Answering(peer, reachable));
             }
             WorkerEffect::Progress(progress) => self.report_progress(progress),
+            // The first worker judges for the whole node which peers are slow, and its verdict goes to all workers.
             WorkerEffect::Activity(activity) => self.host.post(0, WorkerInput::Activity(activity)),
             WorkerEffect::SlowNodes(nodes) => {
                 self.host.slow.set(&nodes, |id| self.host.name(id));

@@ -59,6 +59,7 @@ impl Directory {
             );
             return opener.open_quietly().map(|(directory, _)| directory);
         }
+        // Recovery needs the operator's fresh consent, and a directory that once held data and now waits without it.
         if settings.recovery.rollback
             && !opener.is_consent_stale
             && DataDirectory::has_past(path)
@@ -69,6 +70,7 @@ impl Directory {
             directory = opener.open()?;
             recovery::check_partitions(settings, &directory.opened, &directory.meta)?;
         }
+        // If the engine is unreadable at the next start, this flag still shows that the setting was already on.
         if let Err(error) = Flag::Consent.set(path, settings.recovery.rollback) {
             tracing::warn!(%error, "failed to record the recovery setting in the data directory");
         }
@@ -95,6 +97,7 @@ impl<'a> Opener<'a> {
             // Read before the engine may be quarantined.
             let entries = OfflineStore::read_meta(&DataDirectory::engine_in(path), META_PREFIX);
             is_consent_stale = control::is_consent_stale(&entries, Flag::Consent.is_set(path));
+            // An expired consent must not accept a new loss, so a corrupt block must not quarantine the engine.
             if control::has_consent_expired(&entries) {
                 store::forget_corrupt_block(path);
             }

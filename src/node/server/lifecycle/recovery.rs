@@ -1,5 +1,9 @@
 //! Recovers a quarantined engine at startup, once the operator has accepted the loss, and reports
 //! what is missing.
+//!
+//! After a loss, a node quarantines its engine and *waits* under a new node ID to be rebuilt. With
+//! `recovery.accept_rollback`, it takes what is readable from that engine instead. The *control entries* are the
+//! control core's durable state, such as the membership.
 
 use std::path::Path;
 
@@ -67,6 +71,8 @@ pub(super) fn recover(
     let mut old = source.as_ref().map_or(&[][..], |source| &source.control);
     let former_id = source.as_ref().and_then(|source| source.store.former_id);
     let is_outdated = former_id.is_some_and(|id| Some(id) != control::predecessor(current));
+    // The engine's control entries normally replace the current ones. They are dropped if the directory knows its
+    // cluster from a later time, or if the control core cannot start from them.
     if is_outdated && control::knows_cluster(current) || !is_usable(settings, old, node.id)? {
         old = &[];
     }

@@ -49,7 +49,7 @@ pub fn run_server(settings: &Config, shutdown: impl Future<Output = ()>) -> anyh
     let ports = Reserved::bind(&settings.listen, settings.redis.addresses())?;
     let data = data_runtime(budget.threads).context("starting the data path's threads")?;
     let mut shutdown = pin!(shutdown);
-    // Opening may take long. What is asked for meanwhile is heard from here on.
+    // This first poll lets `shutdown` start to listen, so that a signal during the slow opening is not missed.
     let is_asked = data.block_on(async {
         tokio::select! {
             biased;
@@ -76,8 +76,8 @@ pub fn run_server(settings: &Config, shutdown: impl Future<Output = ()>) -> anyh
     result
 }
 
-/// One thread: the caller's. A runtime of many threads costs a fifth of the throughput on a
-/// machine of two cores, so it must be asked for.
+/// With one request thread, the runtime uses the caller's. A multi-threaded runtime costs a fifth of the throughput
+/// on a machine with two cores, so the budget chooses it only for more cores, unless `runtime.threads` is set.
 fn data_runtime(threads: Threads) -> std::io::Result<Runtime> {
     let mut builder = match threads.requests {
         1 => Builder::new_current_thread(),
@@ -148,7 +148,7 @@ async fn live(
     watch.abort();
     let ending = node.ending().clone();
     stop(node).await;
-    // Whoever still waited has been let go, and is told now.
+    // Stopping the node has failed the requests that still waited. The ports now send those errors, and close.
     close.cancel();
     let closed = async {
         let _ = (grpc.await, admin.await);
@@ -282,7 +282,8 @@ async fn tidy_store(handle: &NodeHandle) {
     }
 }
 
-/// Ends the node if its disk hangs: the process, if the data path waits for the disk, too, and hears of nothing.
+/// Fails the node if its disk hangs. The data path may wait for that disk too, and then never starts the shutdown. So
+/// this exits the process, unless the shutdown has aborted the task by then.
 async fn watch_disk(handle: &NodeHandle, ending: &Ending) {
     loop {
         tokio::time::sleep(disk_watch::CHECK_EVERY).await;

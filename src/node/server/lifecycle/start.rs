@@ -34,7 +34,7 @@ use crate::server::requests::admin_commands::PendingCommands;
 use crate::server::requests::window::Backpressure;
 use crate::telemetry::Traces;
 
-/// The data path's loop turns at least this often, so that one can see that it does.
+/// The data path updates its heartbeat this often, so that the liveness probe can tell idle from stuck.
 const BEAT_EVERY: Duration = Duration::from_secs(1);
 
 /// How long a restarted node keeps its client port closed while it reconnects to its peers. After
@@ -231,7 +231,7 @@ impl Node {
         self.switchboard.peers.report().peers > 0
     }
 
-    /// Ends everything: what was acknowledged is on disk, and so is the mark.
+    /// Stops all parts. Afterwards, every acknowledged write is on disk, and the mark records the last synced commit.
     pub fn stop(mut self) {
         self.switchboard.host.give_up();
         self.switchboard.committer.stop();
@@ -267,7 +267,7 @@ fn peers(budget: &Budget, runtime: tokio::runtime::Handle, security: Option<Secu
     Peers::new(limits, size(budget.memory.peers), runtime, security)
 }
 
-/// Starts everything that must go on until the node ends; the last one notes that its loop turns.
+/// Starts the tasks that run until the node ends, and returns the data path's heartbeat.
 fn spawn_tasks(
     tasks: &CancellationToken,
     switchboard: &Arc<Switchboard>,
@@ -311,7 +311,8 @@ async fn note_cluster(host: Host, settings: Config) {
     note_resizing(host, directory, &initial).await;
 }
 
-/// Keeps [`Flag::Resized`] up to date. A node that loses its membership needs it.
+/// Keeps [`Flag::Resized`] up to date. A node that loses its membership must not bootstrap again if the cluster has a
+/// later member, or more members than replicas, because a new placement could leave out data.
 async fn note_resizing(host: Host, directory: PathBuf, initial: &[NodeName]) {
     let mut noted = None;
     loop {

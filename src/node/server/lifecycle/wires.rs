@@ -173,10 +173,11 @@ pub(crate) async fn tell_news(
     }
 }
 
-/// What peers have said that they have synced, on its way to the control core.
+/// The commit numbers that peers have announced as synced, on their way to the control core. It remembers them, so
+/// that it can tell if a peer restarts from an old copy of its disk.
 #[derive(Default)]
 pub(crate) struct SyncedBoard {
-    /// The highest number of each peer, and whether the core has been told.
+    /// The highest number of each peer, and whether the core has yet to be told.
     numbers: Mutex<SmallMap<NodeId, (CommitNumber, bool)>>,
     changed: Notify,
 }
@@ -222,7 +223,7 @@ pub(crate) struct Switchboard {
     pub(crate) mailbox: Mailbox,
     pub(crate) admin_commands: PendingCommands,
     pub(crate) collector: Collector,
-    /// How many notes were kept.
+    /// The ID of the next *note*, which is a commit of the control core that nobody waits for.
     pub(crate) notes: AtomicU64,
     pub(crate) news: mpsc::UnboundedSender<News>,
     pub(crate) synced: Arc<SyncedBoard>,
@@ -236,6 +237,8 @@ impl Inbox for Switchboard {
         self.host.packets(batch);
         for packet in batch.drain(..) {
             let Body::Control(bytes) = packet.body else { continue };
+            // Redis broadcasts and calls for reports also travel as control messages, but are not for the control
+            // core.
             if bytes.first() == Some(&broadcast::frame::TAG) {
                 self.bus.input(broadcast::Input::Frame(from, bytes));
             } else if !self.collector.calls.receive(self, from, &bytes) {

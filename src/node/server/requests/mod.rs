@@ -1,6 +1,10 @@
 //! Takes the requests of a call through the [`Backpressure`] to the workers, and repeats oversized ones.
 //!
 //! An oversized request has exceeded its allowance before it changed anything, so even a write is safe to repeat.
+//!
+//! The *allowance* is the size of the largest record that an attempt may handle. A *turn* is here the room that a
+//! call holds during its first attempt. The *tab* is what the running call has charged to the node's memory pool for
+//! requests.
 
 pub(super) mod admin_commands;
 pub(super) mod inspect;

@@ -239,6 +239,7 @@ fn needs_relief(report: &proto::NodeReport) -> bool {
     is_rebuilding && report.disk.is_some_and(|it| from_core::disk_use(it).is_low())
 }
 
+/// No member may be behind, except for lack of space. If that applies to another member, a majority must be in sync.
 fn allows_deletion(members: &[Standing]) -> bool {
     let in_sync = members.iter().filter(|it| **it == Standing::InSync).count();
     !members.is_empty()

@@ -1,4 +1,6 @@
 //! Reads the unsent writes from the engine of a removed node ID.
+//!
+//! A write counts as unsent if it is a hint, or a record so recent that the node may already have been cut off.
 
 use std::path::{Path, PathBuf};
 

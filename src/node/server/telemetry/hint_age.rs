@@ -1,4 +1,4 @@
-//! How old the oldest hint is. Nobody keeps that: it is looked up on disk, now and then.
+//! Measures the age of the oldest hint. The workers do not track it, so this task reads the hints periodically.
 //!
 //! ```text
 //!   hints are held? ── yes ─▶ the oldest write among them, as the pages of hints show ─▶ the gauge

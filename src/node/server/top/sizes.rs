@@ -2,6 +2,8 @@
 //!
 //! Whatever the workers write or read, also for a scan or the scrub, suggests *candidates*. Their
 //! estimates only decide what is measured first. A reported size is always read from the store.
+//!
+//! A *position* is a key as the store has it: the partition in two bytes, and then the key.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -86,6 +88,8 @@ impl Sizes {
             // The keys leave half of the time to the groups.
             let until = if is_group { until } else { halfway(until) };
             for (position, estimate) in ranked {
+                // A row is confirmed if it has at least half of its estimate. With twice as many as a report shows,
+                // the remaining candidates are unlikely to be among the largest.
                 if confirmed == 2 * ROWS_MAX || Instant::now() >= until {
                     is_complete &= confirmed >= ROWS_MAX;
                     break;

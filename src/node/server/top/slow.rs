@@ -1,4 +1,6 @@
 //! Times the requests of a worker, and explains a sample of the slow ones to the [`SlowLog`].
+//!
+//! A request's *origin* is the gRPC call, or the run of Redis commands, that it belongs to.
 
 use std::sync::Arc;
 

@@ -160,6 +160,7 @@ impl Watch {
 }
 
 impl Part {
+    /// An offer that matches is not answered yet, because a `WriteReply` to the same call follows.
     #[inline]
     pub(super) fn of(message: &PeerMessage) -> Self {
         match message {

@@ -377,6 +377,7 @@ fn with_repair_flag(trace: TraceContext, is_repair: bool) -> TraceContext {
     TraceContext { flags: (trace.flags & !READ_REPAIR_FLAG) | flag, ..trace }
 }
 
+/// An offer that matches is not answered yet, because a `WriteReply` to the same call follows.
 fn part(message: &PeerMessage) -> Part {
     match message {
         PeerMessage::Read(request) => Part::Question("peer read", request.call),
