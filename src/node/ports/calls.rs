@@ -8,6 +8,9 @@
 //! One histogram for every method and status exists from the start, so that counting a call is
 //! three additions. A histogram has 19 series, so those of errors are exported only once they occur.
 //! Alerts use the counters by result instead, which are all exported from the start.
+//!
+//! `Calls` is how the ports share their figures with the metrics page and the node's report. It therefore also holds
+//! the meters of the Redis port, and the connection limits of the client ports.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -182,8 +182,7 @@ pub(super) fn plan_refused(refused: &PlanRefused) -> Status {
     not_begun("PLAN_REFUSED", Code::FailedPrecondition, refused.to_string())
 }
 
-/// The status of an operator's command that may have been carried out, or may yet be. Given once more, it is
-/// refused where it was.
+/// The status of an admin command that may have taken effect, or still may. It tells the client that a retry is safe.
 pub(super) fn command_unknown(message: &str) -> Status {
     let message = format!("{message}; outcome unknown: the command may still take effect");
     status("NO_ANSWER", Code::DeadlineExceeded, message, verdict("unknown", "safe"), None)

@@ -92,7 +92,8 @@ pub trait DataPath: ClusterState {
         requests: Vec<(register::Request, Trace)>,
         timeout: Duration,
     ) -> impl Future<Output = Vec<RegisterResult>> + Send;
-    /// Returns the answers in order.
+    /// Claims a *place* in the queue of each register, and returns the answers in order. Later requests for the
+    /// register wait until one request fills the place, or it is released or dropped.
     fn reserve(
         &self,
         claims: &[register::Claim],

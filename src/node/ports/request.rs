@@ -1,4 +1,4 @@
-//! Requests as clients send them, parsed into what cannot be wrong.
+//! Validates the fields of gRPC requests, and parses their timeout and trace headers.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ static TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 pub const TTL_MS_MAX: u64 = 100 * 365 * 24 * 3600 * 1000;
 /// An earlier expiry, in the first months of 1970, is a time in seconds or a duration. It would erase the value.
 const EXPIRES_MS_MIN: u64 = 10_000_000_000;
-/// How many fields are told of, and how much of each.
+/// An error lists at most this many fields, and this many characters for each.
 const VIOLATIONS_MAX: usize = 8;
 const TOLD_CHARS_MAX: usize = 300;
 /// The least that a client may leave to a request.
@@ -165,7 +165,7 @@ impl Fields {
         }
     }
 
-    /// None within for a request without an id.
+    /// `Some(None)` for a request without an ID.
     #[expect(clippy::option_option, reason = "the outer one tells whether it is valid")]
     pub(super) fn request_id(&mut self, id: &[u8]) -> Option<Option<RequestId>> {
         if id.is_empty() {
@@ -178,7 +178,7 @@ impl Fields {
         self.refuse("request_id", told)
     }
 
-    /// None within for a value that lives for ever.
+    /// `Some(None)` for a value that never expires.
     #[expect(clippy::option_option, reason = "the outer one tells whether it is valid")]
     pub(super) fn ttl(&mut self, ttl_ms: u64) -> Option<Option<u64>> {
         match ttl_ms {
@@ -191,7 +191,7 @@ impl Fields {
         }
     }
 
-    /// None within for a write that names no time of expiry.
+    /// `Some(None)` for a write that names no time of expiry.
     #[expect(clippy::option_option, reason = "the outer one tells whether it is valid")]
     pub(super) fn expiry(&mut self, expires_ms: u64, ttl_ms: u64) -> Option<Option<Wall>> {
         let why = match expires_ms {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::config::Config;
 use crate::config::budget::Budget;
 
-/// A walk whose client takes nothing for so long is given up: it holds one of few places, and pages in memory. A client that
-/// only rested goes on from its last page.
+/// A scan ends if its client reads nothing for this long, because it holds memory and one of the few scan permits. The
+/// client can resume from its last page token.
 const SCAN_PATIENCE: Duration = Duration::from_secs(60);
 /// What a request holds beside a value: a key, a context, and room.
 const REQUEST_BYTES_BESIDE: usize = 1 << 20;

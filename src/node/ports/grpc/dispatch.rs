@@ -156,6 +156,7 @@ impl<B: NodeApi> Dispatch<B> {
             Ok(fingerprint) => fingerprint,
             Err(status) => return audit.end(status.into_http()),
         };
+        // Only spans and health watches need the connection, so an untraced call for keys saves the allocation.
         if self.is_tracing || !is_for_keys {
             head.extensions.insert(usage.clone());
         }

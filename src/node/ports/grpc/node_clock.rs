@@ -1,5 +1,5 @@
 //! The times in requests and responses: readings of the node's clock, deadlines on it, and points of expiry.
-//! `deadline` has the rules.
+//! The core's `model::deadline` has the rules.
 
 use std::time::Duration;
 

@@ -13,7 +13,7 @@
 //! | `/debug/ring` | who owns what, how far a change of that is, and a rebuild: JSON, or a table |
 //! | `/debug/hints` | what this node keeps for others, counted on its disk: JSON, or a table |
 //!
-//! On a secured node, everything but the two probes needs TLS, and a role: `guard.rs` has the rules.
+//! On a secured node, everything but the three probes needs TLS, and a role: `guard.rs` has the rules.
 //! Requests are small, or refused before they are read.
 
 mod console;
@@ -53,7 +53,7 @@ use crate::security::Security;
 
 /// A connection that says nothing for this long is closed.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// Hints are counted for so long at most: a count that takes longer is told as incomplete.
+/// The time limit for counting hints. The page then says that the count is incomplete.
 const COUNT_FOR: Duration = Duration::from_secs(2);
 /// Pollers share a view this old, so the peers are queried at most once a second.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(1);
@@ -120,6 +120,7 @@ async fn guarded(
     match security.map_or(Ok(true), |security| guard::admit(&security, &mut request)) {
         Ok(true) => next.run(request).await,
         Err(denial) if !is_grpc(request.headers()) => denial.into_response(),
+        // A denied gRPC client has the wrong port, and `not_found` tells it so.
         Ok(false) | Err(_) => {
             let (parts, _) = request.into_parts();
             not_found(parts.uri, parts.headers).await

@@ -103,10 +103,13 @@ impl<B: NodeApi> Connection<'_, B> {
         let mut stopped = std::pin::pin!(stop.cancelled());
         loop {
             (self.room.for_input, self.room.for_message) = (0, 0);
+            // A *blocked* connection waits for its client to read. A *starved* one has no further command to admit, for
+            // lack of input or memory.
             let is_starved = !self.is_blocked() && self.admit();
             self.collect_output();
             let is_blocked = self.is_blocked();
             if !is_blocked && !self.session.is_idle() {
+                // Input that has already arrived is parsed first, so that it can join this round.
                 if !(is_starved && self.top_up(stop)) {
                     self.settle(ChargeStage::Running);
                     self.room.waits_since = None;

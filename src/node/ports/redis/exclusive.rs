@@ -69,7 +69,7 @@ impl Exclusive {
         };
         node.check_ready()?;
         let shard = routes.agreed_shard(node.timeout).await?;
-        // Any cursor but 0 has a tag of its own.
+        // A SCAN that continues needs no such check, because its cursor is valid only with the same slot map.
         if self.which != ExclusiveCommand::Scan || integer(&self.args[1]) == Ok(0) {
             router.check_known()?;
         }
@@ -276,6 +276,7 @@ impl<B: NodeApi> Requests<'_, B> {
         blocks: &[Block],
     ) -> Result<(u64, Option<Bytes>), Failure> {
         let code = program::encode_plain(self.node.limits, blocks);
+        // `Block::Watch` counts as a write, because it stores a tombstone to give a version to a key that has none.
         let writes = !matches!(blocks, [Block::Dump]);
         let answer = self.send(key, Operation::Run(Program { code, writes })).await?;
         let output = program::decode_output(answer.value).filter(|it| it.len() == blocks.len());

@@ -51,6 +51,7 @@ pub(super) struct Registry {
     queued_bytes: usize,
     /// For both. A message cannot wait for the pool, so their own limits bound it.
     charge: Standing,
+    /// The latest message of each key and connection, to detect one that arrives out of order.
     positions: LastPositions,
 }
 

@@ -7,7 +7,7 @@
 //! and stays below 2^53, so that a client may parse it as a floating-point number.
 //!
 //! On the cluster-mode listener they cover a [`Shard`]. A cursor then gives up some bits of the hash for
-//! the shard's tag, so that it is valid only with the same slots.
+//! the shard's tag, a hash of the slot map and the node, so that it is valid only with the same slots.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -137,6 +137,7 @@ pub(super) async fn scan<B: NodeApi>(
     let (mut keys, mut end) = (BTreeMap::<u64, Vec<Reply>>::new(), u64::MAX);
     while let Some(found) = walk.next().await? {
         for Found { key, kind: own, cursor: at } in found {
+            // A shard's cursor lacks the low bits. Keys that differ only in those must go into the same reply.
             let at = at >> dropped << dropped;
             let (name, is_of_kind) =
                 (key.name(), kind.is_none_or(|it| own.map(Kind::name) == Some(it)));

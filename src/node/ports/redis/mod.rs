@@ -1,4 +1,9 @@
-//! Serves Redis connections on any node.
+//! Serves Redis connections on any node. Every Redis key is a register, and its partition's proposer runs the commands,
+//! which travel to it as a *program*. There are two listeners: the *standalone* one serves every key, and the
+//! *cluster-mode* one redirects clients to a master, as Redis Cluster does.
+//!
+//! A *round* is the set of requests that a connection sends together. To run commands on several keys in one round and
+//! still keep their order, it first claims a *place* in each key's queue, which holds back other requests for the key.
 //!
 //! ```text
 //!   connection   moves bytes through its input and output, and applies backpressure

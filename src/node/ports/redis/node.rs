@@ -219,6 +219,7 @@ impl<B: NodeApi> Node<B> {
             Err(error) => {
                 let (status, why) = explain("key", error, &self.backend);
                 let failure = self.failure(error, &why);
+                // An oversized request only waits for memory and is sent again, so its span is not an error.
                 let waits = matches!(failure.cause, Cause::Oversized(_));
                 traced.end(&if waits { Ok(()) } else { Err(status) });
                 Err(failure)

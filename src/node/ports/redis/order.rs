@@ -74,6 +74,7 @@ impl Order {
         let target = only_task(plan).map_or(&Target::Node, |task| &task.target);
         let is_same_key = *target != Target::Node && *target == self.target;
         let is_read = class == Some(Class::Read);
+        // An EXPIRE of the key just written stays in the run, or a pipeline of such pairs would have no runs.
         let expires_written_key = is_same_key
             && self.class.as_ref().is_some_and(|it| *it != Class::Read)
             && matches!(class, Some(Class::Other("expire" | "pexpire" | "expireat" | "pexpireat")));
@@ -114,6 +115,7 @@ impl Order {
         mut open: impl Iterator<Item = (usize, &'a Plan, Position)>,
     ) -> usize {
         let Some((first, mut previous, start)) = open.next() else { return 0 };
+        // A run's first read must end before the others start, so only commands on the same key join it.
         let mut is_one_run = match self.setting {
             PipelineOrder::Strict => false,
             PipelineOrder::Runs => !(start.is_read && start.is_first),
@@ -128,6 +130,7 @@ impl Order {
             if previous.publishes || !(is_one_key || is_one_run) {
                 break;
             }
+            // In a run of writes, the round stops before the latest key, which may be the last one and must follow.
             if is_one_key || start.is_read {
                 end = at + 1;
             } else if !is_same_key {

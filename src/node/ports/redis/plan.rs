@@ -363,6 +363,8 @@ impl Plan {
             }
             Shape::Constant(parts, reply) => self.replies(parts).map(|_| put(reply))?,
             Shape::Transaction(shapes) => {
+                // With one keyed task, the transaction is atomic, and its failure is the reply to EXEC. A result
+                // without replies means that a watched key has changed.
                 let mut keyed = self.tasks.iter().filter(|task| task.target != Target::Node);
                 match (keyed.next().and_then(|task| task.result.as_ref()), keyed.next()) {
                     (Some(Err(failure)), None) => return Err(failure.clone()),
@@ -435,6 +437,7 @@ impl Shape {
         let mut take = |part: Part| shapes[part.command].take().expect("a command has one part");
         match self {
             Self::One(part) => *self = take(*part),
+            // Before a split, a constant can only be the hidden count of a DEL, which must stay hidden.
             Self::Constant(parts, _) => *self = take(parts[0]).without_count(),
             Self::Transaction(all) => all.iter_mut().for_each(|shape| shape.substitute(shapes)),
             Self::Encoded(_)

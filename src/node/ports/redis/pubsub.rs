@@ -310,6 +310,8 @@ impl<'a, B: NodeApi> Subscriptions<'a, B> {
                 Via::Pattern(pattern) => ("pmessage", Some(pattern)),
                 Via::Shard => ("smessage", None),
             };
+            // A pattern such as `*` needs no role, so it only skips what the user may not read. Any other subscription
+            // was checked, so the role has been revoked since.
             if grant.may_read(&message[0]) {
                 let parts =
                     [Bytes::from(kind)].into_iter().chain(pattern).chain(message).map(Reply::Bulk);

@@ -93,6 +93,7 @@ impl Reserved {
         let (Some(key), Some(_)) = (request.target.only_key(), &request.place) else { return };
         let mut tasks = request.tasks.iter().map(|id| id.of(queue));
         self.has_lost |= has_failed && tasks.clone().any(|it| fate(it) == Some(Fate::Lost));
+        // If a script has published, the place stays, and blocks the key until this node has sent the messages.
         let is_over = |task: &Task| match &task.result {
             Some(Ok(Some(replies))) => program::messages(&task.block, replies).next().is_none(),
             result => result.is_some(),

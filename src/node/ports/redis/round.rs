@@ -41,6 +41,7 @@ async fn reserve<'a, B: NodeApi>(
     pipeline: &mut Pipeline,
     candidates: Candidates,
 ) -> (Option<usize>, Option<SemaphorePermit<'a>>) {
+    // A round can end with one more key, which needs no place because nothing follows it.
     let requests = (candidates.claims.len() + 1).min(node.in_flight_max);
     let Some(admission) = node.enter(requests).await else { return (None, None) };
     let end = pipeline.assign(&candidates, &node.backend.reserve(&candidates.claims).await);

@@ -197,6 +197,8 @@ impl<'a> Router<'a> {
         let master = routing.map.owner(slot);
         let is_stale = routing.departures > self.departures && !routing.is_disputed;
         let needs_refresh = is_stale && is_lone_read && client.needs_moved();
+        // The command is served here if there is no master to redirect to, and no refresh to force. It is also served
+        // if MOVED would make the client load a map that costs it its sharded channels.
         if !(routing.targets[master] || needs_refresh && routing.map.own == Some(master))
             || self.pinned_host(client).is_some_and(|host| routing.drops_channels_of(host))
         {

@@ -20,7 +20,7 @@ struct Sentinel {
     address: (String, u16),
     is_own: bool,
     is_up: bool,
-    /// A node with a full disk still forwards every command.
+    /// It is also true with a full disk, because such a node still forwards every command.
     is_ready: bool,
 }
 

@@ -429,7 +429,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
         KeySet::of(self.database, command.keys_in(args)).into_target()
     }
 
-    /// Whether a command may run key by key where it cannot be atomic.
+    /// Whether a command may run key by key where it cannot be atomic. Only MSET needs the operator's consent for that.
     fn may_split(&self, command: &Command) -> bool {
         command.is_divisible() && (command.name != "mset" || self.node.settings.allow_non_atomic)
     }
@@ -446,6 +446,8 @@ impl<'a, B: NodeApi> Session<'a, B> {
             && !transaction.is_pipelined;
         plan.repeats_failure = repeats_failure;
         let home = transaction.home();
+        // Only `redis.allow_non_atomic` lets a transaction without a home get this far. It becomes one task for each
+        // key, or runs like a pipeline if some command needs several keys or must run alone.
         let is_replayed = home.is_err() && !transaction.is_divisible();
         plan.home = home.unwrap_or_default();
         if let Watch::On(watched) = watch {
@@ -539,6 +541,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
             (_, Keys::Pairs) => self.check_pairs(command, &args)?,
             _ => {}
         }
+        // DEL and UNLINK need only the write role, but their count would show which keys existed.
         let is_secret = command.access == Access::Write
             && command.keys == Keys::All
             && !command.keys_in(&args).all(|key| grant.may_read(key));

@@ -40,6 +40,7 @@ pub(crate) trait Host: NodeApi {
     /// The last one of each of these peers. It forgets the others', so that a dead node which restarts is
     /// not back in the map before its new process serves.
     fn announcements(&self, live: &[NodeId]) -> SmallMap<NodeId, Announcement>;
+    /// The recently refused commands, which the node puts into its report. Both listeners record them here.
     fn refusals(&self) -> Arc<RecentRefusals>;
 }
 

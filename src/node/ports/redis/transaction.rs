@@ -95,6 +95,7 @@ impl Watch {
             Self::Failed(failed) => (failed, false),
             Self::On(..) | Self::Broken => return,
         };
+        // With too many keys to remember, the state stays `Broken`, which refuses every transaction.
         if failed.is_empty() || failed.len() + keys.len() <= FAILED_KEYS_MAX {
             failed.extend(keys.iter().map(|key| xxh3_64(key)));
             *self = if is_redirected { Self::Redirected(failed) } else { Self::Failed(failed) };

@@ -43,6 +43,7 @@ pub(super) async fn remove(
     let margin_ms = backend.view().map_or(0, |_| TOLERANCE_MS);
     let disputed = recent.partition_point(|(_, age_ms)| *age_ms < margin_ms + DISPUTED_MS);
     recent.truncate(disputed + OLDER_MAX);
+    // A proposer may postpone an expiry by the margin. Within it, a register exists unless the proposer denies it.
     let (began, mut live) = (Instant::now(), BTreeSet::new());
     for (key, age_ms) in &recent {
         if *age_ms < margin_ms {

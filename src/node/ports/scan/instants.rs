@@ -28,7 +28,8 @@ pub(crate) struct Instants<B> {
     resumed: Option<SnapshotId>,
     /// The partition that has been begun, if it has further pages.
     current: Option<Current>,
-    /// Whether to report doubtful registers, instead of failing.
+    /// Whether to report *doubtful* registers, instead of failing. Their state at the snapshot's instant is unknown, or
+    /// a restore has only half written them.
     reports: bool,
     report: proto::RegisterScanPage,
 }
@@ -125,12 +126,14 @@ impl<B: DataPath> Instants<B> {
     ) -> Result<Option<SnapshotId>, ScanError> {
         let resumed = self.resumed.take();
         if !position.after.is_empty() {
-            // Without a snapshot, it is unknown when the pages before were read.
+            // The scan resumes inside the partition. If its token has no snapshot, it is unknown when the earlier pages
+            // were read. The default ID is older than every write, so all related registers count as doubtful.
             let is_needed = resumed.is_some() || !first.facts.is_unrelated;
             return Ok(is_needed.then(|| resumed.unwrap_or_default()));
         } else if first.facts.is_one_instant || !first.facts.agreement.is_complete() {
             return Ok(None);
         }
+        // The range is empty, so this request only opens the snapshot.
         let keys = self.keys_after(position);
         let nothing = keys.start.clone()..keys.start.clone();
         match self.ask(position.partition, nothing, Hold::new(None, keys)).await {
@@ -185,7 +188,8 @@ impl<B: DataPath> Instants<B> {
         }
         self.report.has_closed |= closed.is_some();
         self.report(doubtful, current);
-        // A scan can resume after any pause.
+        // A gap means that the proposer has lost the snapshot. The scan may have paused for any time since, so expiry
+        // is then judged by the present time.
         let now = if kept.has_gap() { self.backend.expiry_time() } else { id.time };
         expired::remove(&self.backend, &mut entries, now, self.selection.timeout / 2).await;
         Ok(Page { entries, ..page })

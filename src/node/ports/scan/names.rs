@@ -1,5 +1,5 @@
-//! Reads which keys exist in a range of one partition. Replicas leave the values out, which they do
-//! not for a query.
+//! Reads which keys exist in a range of one partition. It uses the pages of a scan, because replicas can leave the
+//! values out of those, but not out of the pages of a query.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -28,7 +28,7 @@ use super::plan::Plan;
 use crate::ports::admission::memory::{Charge, Need};
 use crate::ports::node::DataPath;
 
-/// Fetches that are due at a time.
+/// The fetches that are *due* at a time. Only those may read a page that has no bound on its size.
 const AHEAD: usize = 8;
 /// What each of them is charged, except the first: a page that ends with a value of the default limit.
 const DUE_BYTES: usize = PAGE_BYTES as usize + (1 << 20);
@@ -461,6 +461,8 @@ async fn read_pages<B: DataPath>(
     let Some(before) = before else { return Ok(fetched) };
     let shown = fetched.pages.back().and_then(|it| it.as_ref().ok()?.1.journal);
     let has_tags = fetched.pages.iter().flatten().any(|it| it.1.has_tags);
+    // An empty journal that is the same before and after the pages proves that no transaction was half applied. The
+    // second read is skipped if there was no journal, and the pages have no tag that could be torn.
     let after = match shown {
         Some(mark) => mark,
         None if has_tags || before != JournalMark::ABSENT => {
@@ -498,14 +500,16 @@ async fn read_page<B: DataPath>(
     let (mut page, mut agreement) = backend.scan(query.clone(), limit).await?;
     let now = has_stand_ins.then(|| backend.expiry_time());
     if now.is_some_and(|now| page.entries.iter().any(|it| it.1.conflict_depends_on_values(now))) {
-        // Stand-ins do not tell whether two values are equal.
+        // A replica sends a fingerprint, the *stand-in*, for an omitted value. Stand-ins do not show whether two values
+        // are equal, which decides whether the key is in conflict.
         query.filter.omit_values_above = None;
         (page, agreement) = backend.scan(query, limit).await?;
     }
     let mut facts = Facts::of(agreement);
     if partition.holds_registers() && !is_raw {
         facts.has_tags = has_tags(&page);
-        // The journal follows all registers.
+        // The journal sorts after all registers, and only the promise follows it. The last page of a scan without a
+        // prefix therefore shows it at no extra cost.
         facts.journal = (!has_prefix && page.next.is_none()).then(|| {
             let journal =
                 page.entries.iter().rev().take(2).find(|it| RegisterKey::is_journal(&it.0));

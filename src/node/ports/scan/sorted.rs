@@ -231,6 +231,8 @@ impl<B: DataPath> Sorted<B> {
         let wanted = all.filter(|(key, _)| self.order.is_explicit || !has_tag(key));
         let mut records: Vec<_> = wanted.cloned().collect();
         expired::remove(&self.backend, &mut records, now, self.selection.timeout / 2).await;
+        // A tag gets here only if the client has asked for key order, which cannot show it at one instant. That is
+        // acceptable for a list of groups, which shows one item of each, and at ONE, which promises no instant.
         let may_tear = self.order.groups
             || self.selection.consistency == Consistency::One
             || matches!(self.show.scope, Scope::Registers { allows_torn: true, .. });

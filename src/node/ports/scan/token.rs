@@ -16,10 +16,10 @@ const FORMAT_WITH_SNAPSHOT: u8 = 3;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PageToken {
     pub(crate) cluster: ClusterId,
-    /// The hash of the walk's prefix.
+    /// A hash of what the scan or query selects: its prefix, range and direction. The token is valid only with those.
     pub(crate) prefix: u64,
     pub(crate) partition: Partition,
-    /// Go on behind this key; empty: from the partition's start.
+    /// The scan continues after this key, or at the start of the partition if it is empty.
     pub(crate) after: Bytes,
     /// The instant at which the rest of the partition is read.
     pub(crate) snapshot: Option<SnapshotId>,

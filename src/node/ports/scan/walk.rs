@@ -1,6 +1,11 @@
 //! Streams the pages of a scan to a gRPC client, in messages that each carry a page token.
 //!
 //! A scan holds at most two messages besides its pages, and ends if the client stops reading.
+//!
+//! A scan reads either in key order or partition by partition. A register scan whose client has not asked for key order
+//! can do both. It first reads in key order, and skips the registers with a hash tag (`{...}` in the name). Those can
+//! change together in a transaction, and only a read of their partition shows them at one instant. If it has skipped
+//! any, it then reads the partitions, and returns only the registers with a tag.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +46,7 @@ const PREFIX_MESSAGE_DUE: (usize, Duration) = (704 << 10, Duration::from_millis(
 
 type Sender = mpsc::Sender<Result<proto::ScanResponse, Status>>;
 
-/// A walk, and where it stands.
+/// The state of one scan call. A page token lets a later call continue it, on any node.
 pub(crate) struct Walk {
     selection: Selection,
     show: Show,
@@ -75,7 +80,7 @@ struct Gathered {
     since: Instant,
 }
 
-/// Why a walk ends before its end.
+/// Why a walk stops early.
 enum End {
     /// The client has gone.
     Gone,
@@ -188,7 +193,7 @@ impl Walk {
     ) -> ReceiverStream<Result<proto::ScanResponse, Status>> {
         self.timer = timer;
         count(&backend);
-        // Room for a message, and for the status at the end: it never waits for the client.
+        // One slot is for messages. The other is reserved for the final error, so that sending it never waits.
         let (sender, receiver) = mpsc::channel(2);
         let task = async move {
             let Ok(last) = sender.clone().reserve_owned().await else { return };
@@ -201,7 +206,7 @@ impl Walk {
             let answer = match ended {
                 Ok(()) => Ok(()),
                 Err(End::Failed(status)) => Err(status),
-                // Nobody needs to know; the span is told as cancelled.
+                // Dropping the span and the timer records the call as cancelled.
                 Err(End::Gone) => return,
             };
             self.timer.note(answer.as_ref().err());
@@ -226,7 +231,8 @@ impl Walk {
         }
     }
 
-    /// It leaves what it has gathered if [`ScanStage::Tags`] follows.
+    /// Reads in key order. If it has skipped a hash tag, it ends by switching to `ScanStage::Tags`, and leaves its
+    /// unsent entries to that stage.
     async fn walk_keys<B: DataPath>(
         &mut self,
         backend: &B,
@@ -251,6 +257,7 @@ impl Walk {
             if after != self.position.after || partition > self.position.partition {
                 self.position = Position { partition, after };
             }
+            // The stage is part of the page token, so a resumed scan still knows that it has skipped tags.
             if keys.has_skipped_tags {
                 self.stage = ScanStage::KeysBeforeTags;
             }
@@ -277,6 +284,7 @@ impl Walk {
         mut gathered: Gathered,
     ) -> Result<(), End> {
         let (selection, position) = (self.selection.clone(), self.position.clone());
+        // A page that may be torn fails the scan, unless the client accepts that or gets a report of it.
         let goes_on = self.reports_groups
             || matches!(self.show.scope, Scope::Registers { allows_torn: true, .. });
         let mut pager =
@@ -327,6 +335,7 @@ impl Walk {
         }
         // The pager has already judged the expiry of registers.
         let now = if self.selection.registers { Wall(0) } else { backend.expiry_time() };
+        // In the stage `Tags`, the registers without a tag have already been returned in key order.
         let wanted =
             page.entries.iter().filter(|it| self.stage != ScanStage::Tags || has_tag(&it.0));
         gathered.extend(wanted.filter_map(|(key, record)| self.show.entry(key, record, now)));
@@ -367,6 +376,7 @@ impl Walk {
             snapshot: self.snapshot,
         };
         let mut page_token = if self.has_ended() { Bytes::new() } else { token.encode() };
+        // Gaps and reports travel as wrappers around the token, only to clients whose metadata has asked for them.
         if let Some(gaps) = self.gaps.as_mut().map(std::mem::take) {
             page_token = proto::PartialScanPage { page_token, ..gaps }.encode_to_vec().into();
         }
@@ -404,6 +414,7 @@ fn resume(
     order: &KeyOrder,
     selection: &Selection,
 ) -> Result<(ScanStage, Position, Option<SnapshotId>), TokenError> {
+    // A token has no field for its stage. The stage is hashed into its fingerprint, so each one is tried.
     for &stage in order.stages() {
         let fingerprint = order.fingerprint(stage, selection);
         match PageToken::decode(token.clone(), cluster, fingerprint, selection.partitions) {

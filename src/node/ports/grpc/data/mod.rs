@@ -1,4 +1,10 @@
 //! The services for applications: `Kv`, `Groups`, `Lookups`, `Registers` and `RegisterGroups`.
+//!
+//! A call holds *places*, its share of `limits.in_flight`, from `Gate::enter` until it ends. The `leveled!` macro only
+//! tells a call's span which consistency level to show.
+//!
+//! A restore that takes several calls *closes* a register group or a hash tag, so that clients cannot see it half
+//! written. A client's request for a closed register fails, unless it has `is_restore`.
 
 mod asked;
 pub(crate) mod batch;

@@ -1,4 +1,4 @@
-//! Reads a register of any type in its stored form.
+//! Reads a register of any type in its stored form, for tools such as `coterie import` that compare registers.
 
 use std::time::{Duration, Instant};
 
@@ -15,13 +15,15 @@ use crate::ports::node::{NodeApi, Trace};
 use crate::ports::register_error::register_failed;
 use crate::ports::scan::snapshot;
 
-/// A Get serves strings. Only a query shows a collection, and it briefly holds up the partition's writers.
+/// Tries a Get first, which serves only strings. A collection needs a query, which briefly holds up writers.
 pub(super) async fn read(
     backend: &impl NodeApi,
     key: &RegisterKey,
     trace: Trace,
     timeout: Duration,
 ) -> Result<RegisterDumpResponse, Status> {
+    // `is_restore` only lets the Get read a register that an unfinished restore has closed to other requests. The query
+    // below needs no such flag, because `Form::Stored` is exempt from that check.
     let get = Request { is_restore: true, ..Request::new(key.clone(), Operation::Get) };
     let began = Instant::now();
     match backend.registers(vec![(get, trace)], timeout).await.pop() {

@@ -39,6 +39,7 @@ pub(super) async fn read(
         page.ok_or_else(|| error::defect("the result of a query is not a page"))
     };
     let mut first = ask(&query).await;
+    // A client that accepts different instants continues in a new snapshot, and its token is marked as torn.
     if message.allow_torn && first == Err(RegisterError::SnapshotLost) {
         earlier = Some(Since::default());
         query.hold = query.hold.map(|hold| Hold::new(None, hold.keys));

@@ -301,6 +301,7 @@ impl<B: NodeApi> Registers for RegisterService<B> {
             ..
         } = message;
         let level = call.metadata.get(proto::SCAN_CONSISTENCY);
+        // Without the metadata, 0 selects the default. An unreadable value becomes -1, which the scan refuses.
         let consistency =
             level.map_or(0, |it| it.to_str().ok().and_then(|it| it.parse().ok()).unwrap_or(-1));
         let message = proto::ScanRequest {

@@ -99,6 +99,7 @@ pub(super) fn parse_commit(
     let mut fields = Fields::default();
     let is_on_item =
         |it: &proto::CommitStep| matches!(it.kind, Some(Kind::Item(_) | Kind::Bounded(_)));
+    // A single step on an item may go without a group. Its sort key is then the whole name of a register.
     let is_alone = name.is_empty() && matches!(&steps[..], [only] if is_on_item(only));
     let group = if is_alone { None } else { fields.register_item(&name, b"") };
     if !(1..=Transaction::KEYS_MAX).contains(&steps.len()) {
@@ -184,6 +185,8 @@ pub(super) fn parse_load(
         parsed.items.extend(fields.in_element("registers", index, parse).map(|it| (index, it)));
     }
     let group = (!sort_prefixes.is_empty()).then(|| fields.register_item(&group, b"")).flatten();
+    // The loaded items replace the ranges of `sort_prefixes`. With `missing_only`, nothing may be deleted, so any other
+    // item in them fails the transaction instead.
     let action = if missing_only { RangeAction::RequireNoOthers } else { RangeAction::Delete };
     for (prefix, group) in sort_prefixes.into_iter().zip(group.iter().cycle()) {
         let range = proto::SortRange { prefix, ..proto::SortRange::default() };
@@ -201,7 +204,8 @@ pub(super) fn parse_load(
     parsed.check(fields, "registers")
 }
 
-/// The only step of a request that closes or reopens the unit of a register.
+/// The only step of a request that closes or reopens a *unit* for a restore. A unit is a register group, or all other
+/// registers with one hash tag.
 fn on_unit(name: &[u8], field: &str, action: RangeAction) -> Result<Steps, Status> {
     let Some(unit) = RegisterKey::new(name).and_then(|key| key.unit()) else {
         let mut fields = Fields::default();

@@ -1,7 +1,7 @@
 //! The operator's service.
 //!
-//! Each call is answered from what this node knows or stores. The `Cluster` service combines the
-//! answers of all nodes.
+//! Queries are answered from what this node knows or stores, and the `Cluster` service combines the answers of all
+//! nodes. Admin commands go to the control core, which gets the cluster to agree.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::ports::held_hints::HintsHeld;
 use crate::ports::node::NodeApi;
 use crate::ports::request::{Fields, timeout};
 
-/// Hints are counted for so long at most, and no longer than the caller waits: a count that takes longer is told as incomplete.
+/// The time limit for counting hints, unless the caller's is shorter. The response then says that it is incomplete.
 const COUNT_FOR: Duration = Duration::from_secs(2);
 
 pub(crate) struct AdminService<B>(pub(crate) B);

@@ -1,4 +1,4 @@
-//! Admin commands: parsed into what the control core takes, and its refusals told.
+//! Parses admin commands for the control core, and turns its refusals into gRPC statuses.
 //!
 //! | why it was refused | code |
 //! |---|---|
@@ -46,7 +46,8 @@ pub(super) async fn give<B: Administration>(
 /// Refuses a removal that may lose hinted writes. The control core cannot judge that, because it
 /// takes the reports of other nodes.
 pub(super) async fn check_hints<B: Administration>(backend: &B, name: &str) -> Result<(), Status> {
-    // A removed member still counts in the ring change, but is no longer listed.
+    // The risk exists only while an earlier removal is unfinished. That member still counts in the ring change, but is
+    // no longer listed.
     let status = backend.status();
     let listed = status.members.iter().filter(|member| member.home).count();
     if status.change.is_none_or(|change| change.members as usize <= listed) {
@@ -61,8 +62,8 @@ pub(super) async fn check_hints<B: Administration>(backend: &B, name: &str) -> R
     Err(error::not_begun("REMOVAL_NOT_OVER", Code::FailedPrecondition, message))
 }
 
-/// The version that a plan was made on, which has to be the newest. Asked before anything else is judged: a plan that
-/// was carried out cannot be made again, and is to be refused as stale, not for what it has done.
+/// The placement version that a plan was made on, which must be the newest. Check this first, so that a plan that has
+/// already been applied is refused as stale, and not because its changes exist.
 pub(super) fn newest(named: &str, newest: &Placement) -> Result<PlacementTag, Status> {
     let mut fields = Fields::default();
     let Some(expected) = tag(&mut fields, "parent", named) else {

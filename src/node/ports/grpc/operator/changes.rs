@@ -1,8 +1,7 @@
 //! Changes of the ring, as operators ask for them.
 //!
-//! What is asked for is made whole with what this node knows: a name that joins has the zone and
-//! the weight that its node says. A zone that no member is in is refused unless it is said to be new: one
-//! that is misspelt would put replicas side by side that are meant to be apart.
+//! A joining node gets the zone and the weight that it has reported. A zone without members is refused unless the
+//! operator confirms it as new, because a misspelt zone could put two replicas in the same real one.
 
 use std::collections::BTreeSet;
 
@@ -46,6 +45,7 @@ pub(super) fn plan(
     let is_there = |name: &NodeName| *name == view.name || reachable.contains(name.as_str());
     let joins = |name: &NodeName| asked.change.joins.iter().any(|member| member.name == *name);
     let is_whole = |name: &NodeName| !request.not_whole.iter().any(|other| other == name.as_str());
+    // A copy counts if its node is joining, or is reachable and not listed by the caller as out of sync.
     let alive = |name: &NodeName| is_there(name) && is_whole(name) || joins(name);
     let unreachable = asked.change.leaves.iter().filter(|name| !is_there(name));
     let or = |asked: u64, known: u64| if asked > 0 { asked } else { known };
@@ -132,6 +132,7 @@ fn parse(
         let name = names(&mut fields, "zones", vec![new.name]);
         rezoned.extend(name.into_iter().map(|name| (name, new.zone.clone())));
     }
+    // A weight of 0 means that gossip has not discovered the node.
     let heard: SmallMap<&str, &MemberStatus> = status
         .members
         .iter()

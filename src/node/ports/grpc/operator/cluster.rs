@@ -124,6 +124,7 @@ impl<B: NodeApi> Cluster for ClusterService<B> {
         if !request.key.is_empty() {
             grant.read(&request.key)?;
         }
+        // The copies of one key need only the read role on it. The view is then reduced to those copies below.
         if request.key.is_empty() || request.ring || request.hints {
             grant.require(Rule::Monitor)?;
         }
@@ -147,7 +148,8 @@ pub(crate) async fn judged(backend: &impl NodeApi, max_age: Duration) -> Judgeme
     HEALTH_POOL.run(judge).await
 }
 
-/// This node's report.
+/// This node's report. The caller must check the roles: the requests that it makes here carry no `Grant`, so the
+/// services allow them everything.
 ///
 /// # Errors
 /// If a requested part could not be read.

@@ -1,4 +1,7 @@
 //! The `Fencing` service, with which a restore keeps fencing tokens rising.
+//!
+//! A register's version starts with the ballot of the proposer that wrote it. A backup records the highest ballot, and
+//! a restore raises each partition's promise above it, so that new versions exceed all saved ones.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -38,7 +41,7 @@ impl<B: NodeApi> Fencing for FencingService<B> {
         let promise = |index| {
             let query = ScanQuery {
                 partition: Partition(index).registers(),
-                // Only the promise follows the journal, which could fill the page.
+                // Only the promise sorts after the journal. Skipping the journal keeps it from filling the page.
                 after: RegisterKey::journal().stored().bytes().clone(),
                 bytes_max: PAGE_BYTES,
                 consistency: Consistency::Quorum,

@@ -132,6 +132,7 @@ async fn state<B: NodeApi>(backend: B, cache: Arc<Cache<Bytes>>) -> Response {
 
 async fn encoded_state(backend: &impl NodeApi) -> Bytes {
     let judgement = judged(backend, STATE_AGE_MAX).await;
+    // How a node without a report sees its peers is known only from what gossip has relayed.
     let mut differences: Vec<Difference> = Vec::new();
     if judgement.health.view().nodes.iter().any(|node| node.report.is_none()) {
         let relayed = backend.gossip().get_mut("differences").map(serde_json::Value::take);
