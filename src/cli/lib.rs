@@ -118,6 +118,7 @@ pub fn main(commit: &'static str) -> ExitCode {
     coterie_node::config::budget::allocator::start_small();
     COMMIT.get_or_init(|| commit);
     let words: Vec<OsString> = std::env::args_os().collect();
+    // A pod's init container looks up its zone through `--version`, which an older image accepts too.
     if words.get(1).is_some_and(|word| word == "--version") {
         zone_lookup::run_if_asked();
     }

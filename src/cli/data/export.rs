@@ -112,7 +112,8 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
         prefix: Bytes::from(args.prefix.into_bytes()),
         consistency: Some(args.consistency.into()),
         all_siblings: format == Format::Ndjson,
-        // The sink decides whether the other siblings may be lost.
+        // `latest` keeps a conflict from hiding a key's value, and the sink decides whether siblings may be lost.
+        // `skip_overruled` omits plain writes that a later one has won over: an import would make them a conflict.
         latest: true,
         skip_overruled: true,
         ..ScanOptions::default()
@@ -121,6 +122,7 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
         Some(group) => FullScan::of_group(&client, group.as_bytes(), scanned),
         None => FullScan::new(&client, scanned),
     };
+    // CSV and TSV cannot hold registers. Their names are still read, so that the sink can report the loss.
     if format != Format::Ndjson {
         scan.omit_register_values();
     }

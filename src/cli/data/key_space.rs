@@ -46,6 +46,7 @@ impl KeySpace {
                 ..ScanOptions::default()
             }))),
             Self::Registers { database } => {
+                // Callers take each register by itself, so they need no snapshot of a group.
                 let scan = client.registers().scan(prefix.clone()).unsorted().allow_torn();
                 Listing::Registers(Box::new(scan.keys_only().in_database(database)))
             }

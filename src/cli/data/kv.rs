@@ -277,6 +277,7 @@ pub async fn set(args: SetArgs) -> anyhow::Result<Exit> {
     let value = value_of(args.value, &args.write.common.target).await?;
     let client = args.write.common.client()?;
     let (mut options, id) = args.write.options(&client, &name, false).await?;
+    // The flags replace the expiry that `--context-from-get` has taken from the current value.
     if args.ttl.is_some() || args.expires_at.is_some() {
         (options.ttl, options.expires_ms, options.keep_ttl) = (args.ttl, args.expires_at, None);
     }
@@ -351,6 +352,7 @@ impl Write {
         let context = match &self.causal_context {
             Some(context) => context.clone(),
             None if self.context_from_get => match name.target().read(client, &options).await {
+                // A write with the empty context replaces no value, so a delete with it would do nothing.
                 Err(error) if !is_delete && options.may_go_on(&error) => {
                     term::note(
                         "warning: no replica answered the read, so every earlier value is kept",
@@ -367,6 +369,7 @@ impl Write {
             },
             None => Bytes::new(),
         };
+        // The ID is chosen here, so that it can be printed for a retry after an unknown outcome.
         let id = self.request_id.unwrap_or_else(rand::random);
         let (request_id, sloppy) = (Some(id.to_be_bytes()), options.sloppy(client));
         Ok((WriteOptions { sloppy, context, request_id, ..expiry }, id))
@@ -458,7 +461,7 @@ fn print_values(reading: &Reading, all_siblings: bool) -> std::io::Result<()> {
     }
 }
 
-/// Every value in a line of its own, as `scan` writes them: no byte is lost, and none passes for the end of a value.
+/// Puts each value on its own line, escaped as in `scan`, so that a line feed cannot pass for the end of a value.
 fn lines(siblings: &[Sibling]) -> Vec<u8> {
     let mut out = Vec::new();
     for sibling in siblings {

@@ -1,4 +1,8 @@
 //! The commands that read and write keys, groups and registers, and their shared flags.
+//!
+//! There are two key spaces. One has the ordinary keys, and *groups* of *items* that are ordered by a *sort key*. The
+//! other has the *registers*, which are linearizable and include all Redis keys, and the *register groups*. An item is
+//! stored under one key that encodes its group and its sort key.
 
 pub(crate) mod conflict;
 pub(crate) mod delete_prefix;

@@ -144,6 +144,7 @@ pub async fn scan(args: ScanArgs) -> anyhow::Result<Exit> {
     let prefix = Bytes::from(args.prefix.into_encoded_bytes());
     let OrderArgs { groups, unsorted, .. } = args.order;
     let limit = args.limit.unwrap_or(u64::MAX);
+    // A node rejects a limit on an unsorted scan, so `run` also applies the limit itself.
     let mut scan = client.clone().throttled(args.timeout).scan(ScanOptions {
         prefix: prefix.clone(),
         key_order: args.order.key_order(),

@@ -157,6 +157,7 @@ async fn take_or_verify(args: &BackupArgs) -> anyhow::Result<ExitCode> {
     };
     let took = started.elapsed();
     print_warnings(&manifest);
+    // Pruning may precede the check for flaws, because a flawed backup never displaces a whole one.
     if let Some(keep) = args.keep {
         series::prune(&args.dir, &dir, &manifest.source, keep)?;
     }
@@ -265,6 +266,8 @@ async fn take(args: &BackupArgs) -> anyhow::Result<(PathBuf, Manifest, bool)> {
         if args.keep.is_some() { coterie_node::backup::series::next } else { Writer::create };
     let mut writer = create(&args.dir, source)?;
     let (dir, resumed) = (writer.dir().to_owned(), !writer.position().is_empty());
+    // A write that is still in a hint may be on too few replicas for the scan to see it, so hints come first. A resumed
+    // backup has waited already, before its first attempt began to scan.
     if resumed {
         let Manifest { began_ms, totals, .. } = writer.manifest();
         let (began, keys) = (timestamp(*began_ms), totals.describe());

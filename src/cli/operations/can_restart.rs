@@ -80,7 +80,8 @@ pub async fn can_restart(args: CanRestartArgs) -> anyhow::Result<Exit> {
                     release; ask an upgraded node with --addr, or check one node at a time";
         return Err(Coded::error(Exit::Degraded, told));
     }
-    // A node that has returned may be delivering writes that only it has.
+    // Healing removes a member that stays down, and stopping that member is harmless unless it has returned: it may
+    // then be delivering writes that only it has.
     let mut nodes = answer.view.iter().flat_map(|view| &view.nodes);
     let is_running = nodes.any(|node| node.member().name == name);
     let ring = &answer.view.and_then(|view| view.ring).unwrap_or_default();

@@ -98,6 +98,7 @@ async fn create(args: &InitArgs) -> anyhow::Result<Exit> {
             Err(error) if nodes.may_pass(&error) => error,
             Err(error) => return Err(error.into()),
         };
+        // One attempt with an unknown outcome may have created the cluster, whatever later attempts report.
         is_known &= error.outcome_is_known();
         let why = describe(&nodes.addresses[0], &error);
         if started.elapsed() >= args.timeout {
@@ -113,6 +114,7 @@ async fn create(args: &InitArgs) -> anyhow::Result<Exit> {
             term::note(&why);
             told = why;
         }
+        // With this reason the node takes the command, and only waits for something, so it is asked again.
         if error.reason() != "INIT_WAITS" {
             nodes.addresses.rotate_left(1);
         }
@@ -183,10 +185,12 @@ impl Candidates {
         status: StatusResponse,
     ) -> Result<InitResponse, Error> {
         match client.init(&self.addresses[0]).await {
+            // An older release lacks the call, but its status shows that the cluster exists.
             Err(error) if error.code() == Code::Unimplemented && !status.cluster_id.is_empty() => {
                 let (name, cluster_name) = (status.name, status.cluster_name);
                 Ok(InitResponse { name, cluster_name, created: false })
             }
+            // Only an initial member can create the cluster, and this node's peers may include one.
             Err(error) if is_not_initial(&error) && !self.pinned => {
                 let others = status.members.into_iter().filter(|it| it.name != status.name);
                 for address in others.map(|member| member.client_address) {

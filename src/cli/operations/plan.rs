@@ -1,4 +1,5 @@
-//! `plan`: what a change of the ring would come to.
+//! `plan`: previews a ring change. A `tag` names the placement version that it would create, and `parent` the version
+//! that it is based on.
 
 use std::collections::BTreeMap;
 
@@ -220,6 +221,7 @@ impl ChangeArgs {
 /// If there is no such version, no node answers, or standard output is closed.
 pub async fn plan(args: PlanArgs) -> anyhow::Result<Exit> {
     let client = client(&args.show.target)?;
+    // Without a name, this call only finds the members that are not in sync, whose copies the plan must not count.
     let now = crate::support::nodes::can_stop(&client, CanRestartRequest::default()).await?;
     let (view, mut change) = (now.view.unwrap_or_default(), args.change.change());
     args.change.add_configured_zones(&mut change, &view.asked().members)?;

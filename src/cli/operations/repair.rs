@@ -25,8 +25,7 @@ const NAMED_MAX: usize = 10;
 /// So many keys that could not be checked are read once more. The first read may have found a corrupt copy,
 /// which its replica has rebuilt since.
 const REREAD_MAX: usize = 1_000;
-/// What readers found missing is sent behind their answers; it has come when the counters rest for
-/// this long.
+/// Read repairs are sent after the read's response. They count as finished when the counters rest for this long.
 const REST: Duration = Duration::from_millis(500);
 /// The counters are waited for this long at most.
 const REST_WITHIN: Duration = Duration::from_secs(10);
@@ -121,6 +120,7 @@ pub async fn repair(args: RepairArgs) -> anyhow::Result<Exit> {
             .for_each(|(key, error)| summary.count(&key, error));
     }
     summary.count_mended(&before, &after);
+    // Registers cannot come into sync on a member that is down, so the command does not wait then.
     let patience = if after.values().all(Option::is_some) { STALLED_AFTER } else { Duration::ZERO };
     let lagging = await_registers(&asking, patience).await?;
     summary.lagging_register_partitions = lagging;
@@ -227,7 +227,7 @@ fn repairs(counters: Counters) -> u64 {
     counters.repairs_sent + counters.records_lost
 }
 
-/// The counters once nothing is mended any more.
+/// The counters, once they show no further repairs.
 async fn rested(client: &Client) -> anyhow::Result<Told> {
     let started = Instant::now();
     let mut last = counters(client).await?;

@@ -314,6 +314,8 @@ async fn write(
         }
         require_delivered_hints(&restore.client, args.timeout, args.accepted).await?;
     }
+    // All checks precede the first write. The marker is a key that is written first and deleted last, so that a second
+    // run can tell an interrupted restore, which may resume, from a finished one.
     let needs_new_cluster = !args.missing_only && !args.overwrite;
     if needs_new_cluster {
         let mark = marker.read(restore.cluster).await;
@@ -334,6 +336,8 @@ async fn write(
     Ok(restored)
 }
 
+/// Raises the cluster's ballots above those of the backup's cluster. A lock's fencing token is a register's version, so
+/// a new holder could otherwise get a lower token than an old one.
 async fn keep_tokens_rising(
     restore: &Restore,
     backup: &Backup,
@@ -341,7 +345,8 @@ async fn keep_tokens_rising(
     relation: Relation,
     now_ms: u64,
 ) -> anyhow::Result<()> {
-    // Raising affects every register. On the backup's own cluster, versions keep rising without it.
+    // Raising affects every register, so a partial restore without registers skips it. On the backup's own cluster,
+    // versions keep rising without it, so only a full restore that replaces values raises them there.
     let is_everything = restore.selection.is_everything();
     let is_full = is_everything && !restore.mode.keeps_values();
     if let Some(ballot) = backup.manifest().ballot_floor(now_ms)
@@ -384,7 +389,8 @@ async fn relation(client: &Client, backup: &Backup) -> anyhow::Result<Relation> 
     Ok(Lineage::of(&source_of(client).await?).relation(&backup.manifest().source))
 }
 
-/// How far the nodes' median clock is ahead of the local one, beyond what the call's duration explains.
+/// How far the nodes' median clock is ahead of the local one, beyond what the call's duration explains. The restore
+/// needs the cluster's time to decide which values have expired.
 fn clock_offset_ms(view: &ClusterView, sent_ms: u64, received_ms: u64) -> i64 {
     let clocks = view.nodes.iter().filter_map(|node| Some(node.report.as_ref()?.wall_ms));
     let mut clocks: Vec<u64> = clocks.filter(|&wall_ms| wall_ms > 0).collect();

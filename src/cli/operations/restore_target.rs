@@ -16,8 +16,9 @@ use crate::support::exit::{Coded, Exit};
 use crate::support::term;
 use crate::support::term::ProgressMeter;
 
-/// Without a flag, a restore goes into a new cluster, or resumes there. A scan does not show which keys were
-/// deleted, so it cannot find the danger in the backup's own cluster, or after a finished restore.
+/// Without a flag, a restore goes into a new cluster, or resumes there. Anywhere else it could bring back deleted keys,
+/// which a scan does not show. So `relation` rules out the backup's own cluster, and `mark`, the state of the key that
+/// a restore writes first and deletes last, rules out a finished restore.
 pub(crate) async fn require_new(
     restore: &Restore,
     backup: &Backup,
@@ -39,6 +40,7 @@ pub(crate) async fn require_new(
         | (Holds::Nothing, Relation::Other, Mark::Absent) => {
             return Ok(());
         }
+        // The marker's tombstone may have been collected, so selected data without a marker counts as finished.
         (_, Relation::Other, Mark::Finished) | (Holds::Selected, Relation::Other, Mark::Absent) => {
             "this backup, or a part of it, has already been restored into the cluster, so another \
              restore could"

@@ -129,6 +129,7 @@ fn run(args: &SalvageArgs, salvage: &mut Salvage) -> anyhow::Result<Option<Manif
     let written = salvage.write(&mut writer, now, |done| progress.show(done.into(), "partitions"));
     progress.finish();
     written?;
+    // A disk that has failed since the survey can make more partitions incomplete.
     if !may_write(salvage) {
         return Ok(None);
     }

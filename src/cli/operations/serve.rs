@@ -104,8 +104,9 @@ pub fn serve(args: &ServeArgs) -> anyhow::Result<Exit> {
     match node::run_server(&settings, asked_to_stop(args.exit_with_parent)).map_err(as_usage_error)
     {
         Ok(()) => Ok(Exit::Ok),
+        // The node has stopped in order to be rebuilt under a new node ID, which takes a restart.
         Err(error) if error.is::<node::ComesBack>() => Ok(report(&start_again())),
-        // Its log has said so.
+        // The node has already logged the cause.
         Err(error) if error.is::<node::Failed>() => Ok(Exit::Error),
         Err(error) if settings.log.format == LogFormat::Json => {
             telemetry::apart(&settings.log, || tell(&error));

@@ -83,7 +83,7 @@ pub fn of_call(kind: ErrorKind, outcome_is_known: bool) -> Exit {
     }
 }
 
-/// What came of telling a result: whoever was to read it may have gone, and the exit code still counts.
+/// Ignores a broken pipe in the result of printing, so that the command's own exit code still counts.
 ///
 /// # Errors
 /// Any other.

@@ -187,8 +187,8 @@ fn causes(error: &anyhow::Error) -> Vec<String> {
     told.split_off(1)
 }
 
-/// What to look at if nothing came of a connection: nodes usually have their three ports in a row,
-/// as those of `coterie local` do, and the wrong one of them is the commonest mistake.
+/// Advice on credentials, or on a failed connection. A node's client, internal and admin ports usually end in 0, 1 and
+/// 2, and using the wrong one is the most common mistake.
 fn advice(call: &CallError) -> Option<String> {
     let about_credentials = credentials_advice(call.reason()).map(str::to_owned);
     if call.kind() != ErrorKind::Unreachable {

@@ -29,7 +29,7 @@ pub fn client(target: &Target) -> anyhow::Result<Client> {
     target.client(impatient())
 }
 
-/// How a client behaves that gives up soon. Who is asked speaks for itself: nobody else is asked in its stead.
+/// Options for a client that gives up soon. It is pinned, so that an answer always comes from the node that was asked.
 pub fn impatient() -> Options {
     Options { timeout: ANSWER_WITHIN, pinned: true, ..Options::default() }
 }
@@ -83,7 +83,7 @@ pub(crate) async fn collect(
 /// one before it has failed or is slow.
 ///
 /// # Errors
-/// If none does: the reason that tells most. What is refused is no fault of the nodes.
+/// If none does: the most telling error. A refusal of the request is returned as it is, and not as unavailability.
 pub async fn ask_any<T, Called>(
     client: &Client,
     ask: impl Fn(Client, String) -> Called,

@@ -188,10 +188,11 @@ pub async fn import(mut args: ImportArgs) -> anyhow::Result<Exit> {
 
 /// Reads all of an input that can be read twice. Returns a summary if none of it should be written.
 fn check(file: &Opened, args: &ImportArgs) -> anyhow::Result<Option<Summary>> {
+    // A verification writes nothing, and a pipe can only be checked while it is imported.
     if args.verify || matches!(file, Opened::Stream { start: None, .. }) {
         return Ok(None);
     }
-    // Only the cluster knows its limit.
+    // The size of values is left to the cluster, which knows its limit.
     let report = dry_run::Report::of(file.reader(&args.input)?, usize::MAX);
     Ok(report.forbids_import(args.failures_max).then(|| Summary::of_refusal(report)))
 }
@@ -207,7 +208,7 @@ fn dry_run_file(path: &Path, args: &ImportArgs) -> anyhow::Result<Exit> {
 }
 
 fn dry_run_redis(server: &redis::Server, args: &ImportArgs) -> anyhow::Result<Exit> {
-    // The writers are still running.
+    // A dry run precedes the move, so changes by the server's writers are expected and are no error.
     let options = InputOptions { allow_incomplete: true, ..args.input.clone() };
     let keys = redis::Keys::open(server, &options, args.value_bytes as usize, args.timeout)?;
     let report = redis::Report::of(keys);

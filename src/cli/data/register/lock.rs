@@ -33,6 +33,7 @@ pub(super) async fn lock(args: &LockArgs) -> anyhow::Result<ExitCode> {
         std::mem::forget(lock);
         return Err(error.context(format!("the command may still run when lock {name} expires")));
     }
+    // The release reports whether the lock was still held. The local view decides only if the release fails.
     let was_held = lock.is_held();
     let was_held = lock.release().await.unwrap_or_else(|error| {
         term::note(format_args!("warning: lock {name} was not released, and will expire: {error}"));

@@ -1,4 +1,7 @@
-//! `register`: atomic operations on the second key space.
+//! `register`: atomic operations on registers, the linearizable keys that have a key space of their own.
+//!
+//! A *register group* holds *items*, which are registers that share a *hash tag*: the text in braces in their names.
+//! Registers with one tag can change in one transaction. A result is *torn* if it may show half of a transaction.
 
 mod args;
 mod descendants;
@@ -121,10 +124,12 @@ async fn write(
         Output::Json => term::json(&Document::of_write(verb, &outcome)),
         Output::Text => describe(verb, &outcome, &common.subject).map_err(Into::into),
     })?;
+    // The user may have meant other data of this name, if the write found no register or was a delete.
     if outcome.register.is_none() && (verb == Verb::Delete || !outcome.deleted) {
         let intent = if verb == Verb::Delete { Intent::Delete } else { Intent::Read };
         common.subject.sought(intent).print_notes(&client).await;
     }
+    // Without a condition, only an `expire` of an absent register does not succeed.
     Ok(match (outcome.succeeded, is_conditional) {
         (true, _) => Exit::Ok.into(),
         (false, true) => CONDITION_FAILED.into(),

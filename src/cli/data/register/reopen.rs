@@ -1,4 +1,4 @@
-//! `register reopen`.
+//! `register reopen`: ends the closure of a register group or hash tag that an interrupted restore has left behind.
 
 use std::process::ExitCode;
 
@@ -27,6 +27,8 @@ pub(super) async fn reopen(args: &ReopenArgs) -> anyhow::Result<ExitCode> {
     let client = client.throttled(args.timeout);
     let (registers, unit) = (client.registers(), register_item::unit_name(&tag, !args.tag));
     let label = format!("{noun} {}", name::shown(&args.group));
+    // This read only chooses the message. It cannot tell an open group from a failed call, so the reopening is sent in
+    // any case. `ANY_OWNER` overrides whichever restore has closed the group.
     let was_closed = registers.is_closed(&unit).await;
     let reopened = registers.set_closed(&unit, false, ClosedUnit::ANY_OWNER).await;
     reopened.with_context(|| format!("cannot reopen {label}"))?;

@@ -24,7 +24,8 @@ pub(super) async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
     let limit = args.limit.unwrap_or(u64::MAX);
     let mut scan = client.registers().scan(prefix.clone());
     let key_order = args.order.key_order();
-    // Only a scan in partition order reports what is torn.
+    // A scan in partition order reports what is torn, so the node may go on: the loop below stops before it prints such
+    // a page. In key order, the node must refuse groups and hash tags itself unless the user accepts them.
     if args.allow_torn || key_order.is_none() {
         scan = scan.allow_torn();
     }

@@ -84,12 +84,14 @@ pub async fn to_file(
     let partial = path.with_added_extension(format!("partial-{}", std::process::id()));
     let new = AtomicFile::create(partial.clone()).with_context(context)?;
     let summary = write(scan, form, &new.file, name).await?;
+    // The file may have appeared while the export ran.
     check()?;
     if let Some(why) = summary.torn.first().filter(|_| replace == Replace::IfWhole && has_content())
     {
         return Err(Discarded { why: why.clone(), name: name.display().to_string() }.into());
     }
     let mut staged = new.sync().with_context(context)?;
+    // If the rename fails, the finished export stays under its temporary name.
     staged.keep();
     let renamed = staged.rename(path);
     renamed
@@ -136,7 +138,7 @@ pub async fn run(
         let page = match scan.next().await {
             Ok(Some(page)) => page,
             Ok(None) => break,
-            // A cluster that has never answered is not there: only what was begun is worth patience.
+            // A failure before the first page is reported at once, because the address may be wrong.
             Err(error) if begun && failures + 1 < FAILURES_MAX && is_transient(&error) => {
                 failures += 1;
                 tokio::time::sleep(PAUSE * failures).await;

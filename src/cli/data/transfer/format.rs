@@ -48,7 +48,8 @@ impl Escapes {
             .unwrap_or((cell, None))
     }
 
-    /// Release 0.2.0 stores neither header as a record: it suspects plain words, and `\)` is no escape.
+    /// Release 0.2.0 does not know these marks, but refuses both headers instead of storing them as records: it takes
+    /// plain words in CSV for a possible header, and `\)` is an invalid escape in TSV.
     fn mark(self) -> &'static str {
         match self {
             Self::Apostrophes => " (escaped with apostrophes)",

@@ -108,6 +108,7 @@ fn read(
     while tally.failed.load(Relaxed) < *failures_max {
         let (next, place) = (input.next(), input.place());
         let record = match next {
+            // From the first doubt on, records may be misread, so none is written. Comparing them is harmless.
             Ok(Some(_)) if tally.mode != Mode::Verify && input.is_in_doubt() => {
                 return Some(format!("stopped before {place}"));
             }
@@ -138,6 +139,7 @@ fn rounds(mut window: Vec<Numbered>) -> Vec<Vec<Numbered>> {
     let mut rounds = vec![Vec::with_capacity(window.len())];
     let (mut previous, mut round) = (None, 0);
     for numbered in window {
+        // Distinct keys with one hash are taken for one key, which only costs another round.
         round = if previous == Some(numbered.hash) { round + 1 } else { 0 };
         previous = Some(numbered.hash);
         if round == rounds.len() {
@@ -172,6 +174,7 @@ impl Sender<'_> {
     async fn send_round(&self, batches: &mut Batches<Numbered>) -> ControlFlow<()> {
         let Shared { tally, failures_max, .. } = self.shared;
         let batches_max = self.in_flight.min(BATCHES_MAX);
+        // The turn selects one replica of each partition. A new one for each round spreads the load.
         let turn = rand::random();
         let describe = |it: &Numbered| (self.client.replica_id(it.hash, turn), it.bytes());
         let (mut running, mut flow) = (FuturesUnordered::new(), ControlFlow::Continue(()));

@@ -8,6 +8,10 @@
 //!
 //!   file ◀─ gzip ◀─ sink ◀─ Format::encode ◀─ pages ◀─ FullScan ◀─ any node
 //! ```
+//!
+//! A *record* here is one key or register of the input or output. An import does not guess: a record with several
+//! possible readings raises a *doubt*, and a sign that the input lacks part of its source is a *gap*. Either fails the
+//! import unless a flag settles it. `findings` collects both.
 
 mod as_registers;
 mod batches;

@@ -33,9 +33,11 @@ pub struct Record {
     pub register: Option<Register>,
     /// The columns of its row that become registers of their own.
     pub counters: Vec<Counter>,
-    /// Whether the key is deleted instead. Only an incremental export has such records.
+    /// Whether the key is deleted instead: by an incremental export, or because a later record of the input has expired
+    /// or lacks a counter.
     pub is_deletion: bool,
-    /// Whether the value is from an incremental export, and so replaces one that was imported before.
+    /// Whether the record replaces one that was imported before, even if it has expired. That holds for the values of
+    /// an incremental export, and for an expired record whose key the input has had.
     pub is_update: bool,
     /// Whether it is known to replace a value of its own source, such as an earlier record of the input.
     pub is_repeat: bool,

@@ -200,7 +200,7 @@ impl<W: Write> Sink<W> {
         };
         let names = item.iter().flat_map(|item| [&item.group[..], &item.sort[..]]);
         let mut cells = names.chain([&record.key[..], &record.value[..]]);
-        // A sign is protected.
+        // A leading sign is left to the protection against formulas.
         let is_bare = |cell: &[u8]| !matches!(cell, [b'+' | b'-', ..]);
         self.summary.with_reformattable_text +=
             u64::from(cells.any(|cell| is_bare(cell) && spreadsheet::is_converted(cell)));
@@ -221,7 +221,7 @@ fn expiry(expires_ms: u64) -> Option<u64> {
     (expires_ms != 0).then_some(expires_ms)
 }
 
-/// Counts of registers are left out if they are zero, so that other stores get the released output.
+/// Leaves a count of zero out of the JSON, so that output without the counted feature keeps its released fields.
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 pub fn is_zero(count: &u64) -> bool {
     *count == 0

@@ -1,4 +1,4 @@
-//! `explain`: who holds what of a key, asked of every member itself.
+//! `explain`: asks every member what it stores for a key, and compares the replicas.
 //!
 //! ```text
 //!   one node ── locate ──▶ replicas, fallbacks, addresses
@@ -77,6 +77,7 @@ pub async fn explain(args: ExplainArgs) -> anyhow::Result<Exit> {
         Output::Json => show::json(&key, &located, &findings, &verdict)?,
         Output::Text => show::text(&key, &located, &findings, &verdict)?,
     }
+    // A fallback that did not answer may hold a hint with a newer write, so agreement alone is not enough.
     Ok(match (verdict.agree, verdict.nobody) {
         (_, true) => Exit::NotFound,
         (true, false) if findings.silent.is_empty() => Exit::Ok,

@@ -258,6 +258,7 @@ fn print_nodes(members: &[Row], all: bool) -> std::io::Result<()> {
 }
 
 fn print_refusals(refusals: &[RedisRefusal]) -> anyhow::Result<()> {
+    // A probe is a command that client libraries send routinely, so its refusal needs no attention.
     let refusals: Vec<&RedisRefusal> = refusals.iter().filter(|it| !it.is_probe).collect();
     let is_full = refusals.len() >= LISTED_MAX;
     if !refusals.is_empty() {
@@ -301,8 +302,7 @@ fn print_refusals(refusals: &[RedisRefusal]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The last changes that were ordered at the same time as others, and cannot be carried out on those: with the node that
-/// took the order.
+/// The ring changes that lost a conflict with a concurrent one and were abandoned, each with the node that accepted it.
 fn given_up(health: &Health) -> impl Iterator<Item = (&str, &GaveWay)> {
     health.members.iter().filter_map(|row| {
         let gave_way = row.status.as_ref()?.change.as_ref()?.gave_way.as_ref()?;

@@ -7,7 +7,7 @@ use coterie_proto::StatusResponse;
 use crate::support::term;
 use crate::support::term::ProgressMeter;
 
-/// Lost partitions of all nodes together, from when most of them were left.
+/// Nodes report only how many partitions are still lost, so the highest sum so far serves as the bar's total.
 #[derive(Default)]
 pub(super) struct Rebuild {
     most: u64,
@@ -29,7 +29,7 @@ impl Rebuild {
         }
     }
 
-    /// So many are done, of so many; none of none once nothing is left.
+    /// The partitions that are done, and the total. Both are 0 once nothing is left.
     fn progress(&self, left: u64) -> (u64, u64) {
         if left == 0 {
             return (0, 0);

@@ -4,8 +4,11 @@
 //!   who takes it: a member that is ready ─▶ the command, once ─▶ begun ─▶ --wait: looks at any member
 //! ```
 //!
-//! An admin command is given to one node, once: given to a second one because the first is slow, it would be
-//! refused there as somebody else's.
+//! An admin command is sent once, to one node: the *taker*. If a slow taker had started the change, a second node would
+//! refuse the command because of that change.
+//!
+//! A *tag* names a placement version, as `NUMBER:HASH`. Several versions are *live* while the ring changes, and only
+//! one otherwise. A member's `home` field says whether a live version includes it.
 
 mod planned;
 mod rejoin;
@@ -39,7 +42,7 @@ use crate::support::nodes::{ask_any, client, impatient};
 use crate::support::term::Output;
 use crate::support::{exit, term};
 
-/// A majority of members may have to agree: as long as that is given by the nodes, and a little more.
+/// A little more than the time that a node allows for a majority of the members to agree.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 /// A new node that has not begun to join by then waits for something else, such as disk space.
 const JOINS_WITHIN: Duration = Duration::from_secs(75);
@@ -153,7 +156,7 @@ pub struct RemoveArgs {
 #[derive(Serialize)]
 struct CommandDocument<'a> {
     told_by: &'a str,
-    /// The version that was made; none of a removal, whose version follows.
+    /// The new placement version. It is empty for a removal, whose version is created later.
     #[serde(skip_serializing_if = "str::is_empty")]
     tag: &'a str,
     /// Whether it was waited for.
@@ -185,6 +188,8 @@ pub async fn apply(args: ApplyArgs) -> anyhow::Result<Exit> {
         print_plan(&plan, &space, &running_change(&client, &taker.address, &plan).await)?;
     }
     args.space.check(&space)?;
+    // The node applies the change only on this parent, and only if it yields this tag, so the operator gets the plan
+    // that was shown or saved.
     let asked = ApplyRequest {
         change: Some(planned.change),
         parent: plan.parent.clone(),
@@ -368,7 +373,7 @@ pub async fn remove(args: RemoveArgs) -> anyhow::Result<Exit> {
     command.follow(None, &goal).await
 }
 
-/// There being no such member is a finding of its own.
+/// Gives the refusal of an unknown member the exit code for "not found".
 fn unless_unknown(error: Error) -> anyhow::Error {
     if error.reason() == "NO_SUCH_MEMBER" {
         return Coded::error(Exit::NotFound, error.message());
@@ -376,7 +381,7 @@ fn unless_unknown(error: Error) -> anyhow::Error {
     error.into()
 }
 
-/// Who takes an admin command.
+/// The node that an admin command is sent to, with its status from before the command.
 struct Taker {
     address: String,
     knows: StatusResponse,
@@ -426,6 +431,7 @@ impl Taker {
             return Err(error);
         }
         let mut advice = Box::pin(space::capacity(client, &self.address)).await.advice;
+        // A problem that lets commands pass cannot explain the refusal.
         advice.retain(|it| !it.problem().can_wait() && it.problem() != Problem::Joining);
         advice.iter_mut().for_each(|it| it.ways_out.retain(|way| !refused.contains(&way.act())));
         Err(Advised::add(error, &advice))
@@ -456,7 +462,7 @@ impl Taker {
         })
     }
 
-    /// A client of all members, for those that were named may be the ones that leave.
+    /// A client of all members, because the nodes that the user named may be the ones that leave.
     fn watchers(&self, show: &Show) -> anyhow::Result<Watchers> {
         let target = &show.target;
         let mut addresses = target.addresses()?;

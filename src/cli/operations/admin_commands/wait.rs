@@ -1,4 +1,4 @@
-//! Waiting until an admin command is carried out: what any member says, again and again.
+//! Polls the members until the ring change of an admin command has finished.
 
 use std::time::{Duration, Instant};
 
@@ -41,7 +41,7 @@ pub(super) struct WaitArgs {
 pub(super) struct Goal {
     /// The version that was made; empty if any will do.
     tag: String,
-    /// Who is to be nobody.
+    /// The name that must no longer be in the ring.
     gone: Option<String>,
     /// The node whose process must have exited by then.
     exits: Option<MemberStatus>,
@@ -56,12 +56,12 @@ pub(super) struct Watchers {
 }
 
 impl Goal {
-    /// That no version is live but this one, or one that followed on it.
+    /// Waits until this version, or a later one, is the only live version.
     pub(super) fn version(tag: &str) -> Self {
         Self { tag: tag.to_owned(), gone: None, exits: None }
     }
 
-    /// And that nobody has this name, and that this node has exited.
+    /// Also waits until the ring has no member of this name, and the node in `exits` has exited.
     pub(super) fn without(self, name: &str, exits: Option<MemberStatus>) -> Self {
         Self { gone: Some(name.to_owned()), exits, ..self }
     }
@@ -70,7 +70,8 @@ impl Goal {
         self.gone.as_deref() == Some(name)
     }
 
-    /// What became of the version, if it gave way to another one: whoever made it knows.
+    /// The fate of the version, if it lost a conflict with a concurrent change. The node that created it retries the
+    /// change on top of the winner, and reports on that.
     ///
     /// # Errors
     /// If it was given up.
@@ -103,7 +104,7 @@ impl Goal {
         let number = |tag: &str| -> u32 {
             tag.split(':').next().and_then(|number| number.parse().ok()).unwrap_or(0)
         };
-        // Of two versions with one number the other one may have stayed: then this one is made anew.
+        // After a lost conflict, a higher number may belong to the winner, so only the report on the retry counts.
         let made = match gave_way {
             Some(gave_way) => gave_way.over,
             None => *only == self.tag || number(only) > number(&self.tag),
@@ -267,6 +268,7 @@ impl Watchers {
             return false;
         }
         self.client.status(&leaver.client_address).await.ok().is_none_or(|status| {
+            // A service manager may restart the node at once. A process younger than the wait shows that it exited.
             let has_restarted = Duration::from_millis(status.uptime_ms) < began.elapsed();
             status.node_id != leaver.node_id || has_restarted
         })

@@ -12,7 +12,8 @@ const TAG_SHIFT: u32 = 40;
 
 pub struct Numbered {
     pub place: SourcePosition,
-    /// The key's position on the ring. Registers with one hash tag are adjacent instead.
+    /// The key's position on the ring. Registers with one hash tag (the text in braces in their names) are adjacent
+    /// instead, so that one transaction can create them.
     pub hash: u64,
     pub record: Record,
 }

@@ -104,7 +104,8 @@ impl Stored {
         let latest = self.values.first()?;
         let wanted: SmallVec<Value, 1> =
             record.values().map(|(it, at)| Value::new(it, at)).collect();
-        // A write that was sent twice can leave two equal siblings.
+        // Siblings are compared as sets, because a write that was sent twice can leave two equal ones. The key must
+        // have every value of the record, and may have others only if they cause no conflict.
         let covers = |all: &[Value], others: &[Value]| {
             others
                 .iter()

@@ -34,6 +34,7 @@ fn note(tally: &Tally, it: &Numbered, found: Found) {
         return;
     }
     tally.done.fetch_add(1, Relaxed);
+    // Expiry times are only compared within the slack, so a copy may have expired that much earlier.
     let may_be_gone = record.is_deletion || record.has_expired(now_ms + EXPIRY_SLACK_MS);
     let missing =
         (stored.is_absent() && !may_be_gone).then(|| "is missing, or has expired".to_owned());

@@ -27,6 +27,7 @@ const TOGETHER_MIN: usize = 4;
 
 pub async fn keys(client: &Client, tally: &Tally, batch: Vec<Numbered>) {
     let keeps = tally.mode == Mode::Keep;
+    // An overwrite reads only to count the values that it replaces, and gives that up once a read has failed.
     let skips_read = !keeps && tally.unchecked.get().is_some();
     let names =
         batch.iter().filter(|_| !skips_read).map(|it| Bytes::copy_from_slice(&it.record.key));
@@ -73,6 +74,7 @@ pub async fn new_tags(client: &Client, tally: &Tally, mut batch: Vec<Numbered>) 
         return batch;
     }
     let now_ms = tally.clock.now_ms();
+    // A repeat expects an existing value, and the other two kinds create nothing, so `register` handles them.
     let is_plain = |it: &Numbered| {
         !it.record.is_repeat && !it.record.is_deletion && !it.record.has_expired(now_ms)
     };
@@ -100,6 +102,7 @@ pub async fn register(client: &Client, tally: &Tally, mut it: Numbered, register
         return Box::pin(delete_register(client, tally, it, register)).await;
     }
     let (registers, keeps) = (client.registers(), tally.mode == Mode::Keep);
+    // Version 0 requires an absent register. An overwrite tries that first too, to see the value that it replaces.
     let mut version = (keeps || tally.unchecked.get().is_none()).then_some(0);
     if it.record.has_expired(tally.clock.now_ms()) {
         tally.expired.fetch_add(1, Relaxed);
@@ -125,6 +128,7 @@ pub async fn register(client: &Client, tally: &Tally, mut it: Numbered, register
             // A write would only change the version, which is a lock's fencing token.
             return tally.count_write(it.bytes(), false, true);
         }
+        // Without `--overwrite`, only the value that `admit` has accepted may be replaced.
         version = keeps.then_some(stored.version);
     };
     tally.fail_request(&it, &error);
@@ -176,7 +180,8 @@ fn admit(tally: &Tally, it: &Numbered, found: Found, now_ms: u64) -> Option<Stor
     }
     let mut differences = lock(&tally.differences);
     let original = differences.get(identity);
-    // After a failure, or beyond what is remembered, the key's first record may have left another value.
+    // A repeated key that has shown no difference holds this import's own earlier record, which may be replaced. After
+    // a failure, or beyond what is remembered, the key's first record may have left another value.
     let is_own = record.is_repeat
         && original.is_none()
         && differences.is_exact()

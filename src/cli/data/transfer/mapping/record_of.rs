@@ -196,7 +196,8 @@ impl Mapping {
         }
     }
 
-    /// A table without one can become register groups, so that a row shares transactions with its counters.
+    /// Whether items get a sort key. With `--registers`, a table may lack one: each row then becomes a register group,
+    /// so that it shares transactions with its counters.
     fn has_sort_key<'a>(&self, names: impl Iterator<Item = &'a str> + Clone) -> bool {
         !self.options.registers
             || !self.options.sort_column.is_empty()

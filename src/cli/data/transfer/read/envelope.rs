@@ -45,6 +45,8 @@ pub fn detect(input: &mut Input, options: &InputOptions) -> Option<InputFormat> 
         return None;
     }
     let text = String::from_utf8_lossy(bytes);
+    // Field names alone could be a coincidence, so a mark is needed too. An empty page of DynamoDB has no mark, and is
+    // recognized by its `ScannedCount`.
     let fits = |envelope: &&Envelope| {
         let is_marked = envelope.marks.iter().any(|mark| text.contains(mark));
         names.iter().all(|name| envelope.fields.contains(&name.as_str()))

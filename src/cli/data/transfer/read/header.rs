@@ -238,6 +238,7 @@ fn header_of_listed<'a>(
     if first.width() == names.len() && places.clone().eq((0..names.len()).map(Some)) {
         return Ok(Some(first));
     }
+    // Only a row that has more than half of the listed names looks like a header row.
     if 2 * places.clone().flatten().count() <= names.len() {
         return Ok(options.header.then_some(first));
     }

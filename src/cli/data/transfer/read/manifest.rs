@@ -222,6 +222,7 @@ fn unlisted(
         "{} is a directory without a DynamoDB export; to load a backup, use `coterie restore`",
         export.display()
     );
+    // If the summary counts the items, the reader of the data files compares that count with what it finds.
     if counted.is_none_or(|items| items > 0 && paths.is_empty()) && findings.gaps().is_empty() {
         findings.add_gap(format!(
             "found no {MANIFEST} in {}, so data files may be missing; import the directory that \

@@ -1,4 +1,7 @@
 //! Detects the layout of an input file, and splits it into records.
+//!
+//! The reader of each format reports a *doubt* for a record with several possible readings, and a *gap* for a sign
+//! that the input lacks part of its source. Both go to `Findings`, and fail the import unless a flag settles them.
 
 mod cells;
 mod directory;

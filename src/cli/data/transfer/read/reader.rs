@@ -152,6 +152,7 @@ impl Source for Reader {
                     Err(error) => return Ok(Some(Err(error))),
                 }
             };
+            // An expired record is not written, so it must not make a later record of its key a repeat.
             if !record.has_expired(self.started_ms) {
                 let occurrence = self.occurrences.observe(&record, self.records.precedence());
                 record.is_repeat = occurrence != Occurrence::First;
@@ -242,6 +243,7 @@ fn is_ion(head: &[u8]) -> bool {
     head.starts_with(b"$ion_1_0 {") && !head.contains(&b'\t')
 }
 
+/// Guesses the format. The file's extension decides unless `--delimiter` or the first line contradicts it.
 fn detect(input: &mut Input, name: &Path, options: &InputOptions) -> InputFormat {
     let head = input.head().bytes;
     let (has_tab, is_json) = (head.contains(&b'\t'), starts_like_json(head));
@@ -266,6 +268,8 @@ fn by_header(input: &mut Input, options: &InputOptions) -> Option<InputFormat> {
     Some(if delimiter == b'\t' { InputFormat::Tsv } else { InputFormat::Csv })
 }
 
+/// Guesses from the shape of the first rows: TSV if at least half have a tab, CSV if a comma or a semicolon splits all
+/// of them into pairs or all into more cells, and otherwise NDJSON.
 fn by_rows(input: &mut Input) -> InputFormat {
     let dialect = Dialect::tabs(true, lines::line_end(input));
     let sample = input.sample();

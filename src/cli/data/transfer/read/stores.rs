@@ -190,6 +190,7 @@ impl Etcd {
     fn end_response(&mut self, count: Option<u64>, has_more: bool, findings: &mut Findings) {
         let (found, place) = (self.objects.elements_of_object(), self.place());
         let count = count.unwrap_or(found);
+        // The next response counts the keys that were left, with or without those that it repeats.
         let is_continued =
             |rest: &Rest| [rest.keys, rest.keys.saturating_add(rest.overlap)].contains(&count);
         if let Some(Rest { keys, .. }) = self.rest.take().filter(|rest| !is_continued(rest)) {

@@ -78,6 +78,8 @@ impl Table {
         }
         let mapping = Mapping::new(options);
         let roles = roles(&header.names, &mapping, options);
+        // With cqlsh's output, or flags that describe whole rows, a short row is an error. Otherwise a row only has to
+        // reach its key and its value.
         let is_exact = is_cqlsh || options.needs_mapping() || !options.columns.is_empty();
         let last = roles.iter().rposition(|it| is_exact || matches!(it, Role::Name | Role::Value));
         let (rows, row) = (Rows::new(input, header.dialect), Row::for_records());
@@ -156,7 +158,7 @@ impl Records for Table {
                     self.place()
                 ));
             }
-            // A part of a value would stand in the way of the next import.
+            // A cut row may hold part of a value, which the next import would keep as an existing key.
             if !self.row.is_cut || findings.options().allow_incomplete {
                 return Ok(Some(self.record(findings)));
             }

@@ -105,6 +105,7 @@ impl Keys {
         } else if let Some(&database) = self.survey.databases.keys().nth(self.seen.len()) {
             self.seen.insert(database, 0);
             (self.database, self.cursor) = (database, Some("0".into()));
+            // A user or a proxy without SELECT can still read database 0.
             if self.survey.only != Some(0)
                 && let Reply::Error(error) = select(&mut self.fetcher.connection, database.into())?
             {

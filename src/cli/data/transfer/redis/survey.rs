@@ -94,6 +94,8 @@ impl Survey {
         }
         // SCAN skips expired keys. A master also deletes them, unless it is paused.
         let counts_expired = new.is_replica() || calls(new, "client|pause") > 0;
+        // The scan must have found the smaller of a database's two sizes, less the keys that may have expired or
+        // changed in between.
         self.databases.iter().find_map(|(number, before)| {
             let seen = seen.get(number).copied().unwrap_or(0);
             let left = *after.databases.get(number).unwrap_or(before).min(before);
