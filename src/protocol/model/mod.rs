@@ -1,4 +1,10 @@
 //! The data model: records, registers, and the requests that read and change them.
+//!
+//! A *record* is what a replica stores for a key. Its *siblings* are the concurrent values and tombstones. Each has a
+//! *dot*, the unique ID of its write: the *actor* ID under which a node wrote it, and a *stamp* from a hybrid logical
+//! clock. A client's *context* lists the dots that it has read, and a write with that context supersedes them.
+//!
+//! Ordinary keys and registers are two *key spaces*. Each partition has a *register partition* with the same replicas.
 
 mod clock;
 mod context;

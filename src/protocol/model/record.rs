@@ -14,6 +14,9 @@
 //! The encoding is canonical: equal records have equal bytes, so bytes are what is hashed and
 //! summed. Neither depends on the present time: an expired sibling stays what it was, until a
 //! replica frees its value (see `freed`).
+//!
+//! A *sibling* is a value or a tombstone that no write has superseded. Its *dot* is the unique ID of its write: an
+//! actor ID and a timestamp. `seen` is a version vector, which holds the highest timestamp of each actor.
 
 mod conflict;
 mod cutoff;

@@ -246,6 +246,7 @@ impl Rounds {
 
     /// The past rounds, with the one that was opened last. After it is closed, its cut may be gone already.
     fn past_with_this(&self) -> Past {
+        // Only a replica gets the cut. Any other node must not claim to know the cuts up to this round.
         match &self.cut {
             _ if self.closed == self.number => self.past.clone(),
             None => Past::forgotten(self.number),

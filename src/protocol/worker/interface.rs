@@ -45,7 +45,8 @@ pub struct Sender {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Activity {
     pub has_clients: bool,
-    /// Whether all members should keep their registers warm.
+    /// Whether to ask all members to take over their register partitions before the first request, because distant
+    /// peers make a takeover slow. The request travels with the slow-node monitor's gossip.
     pub announces_registers: bool,
     /// The longest wait for a commit, if there was one.
     pub commit_micros: Option<u64>,

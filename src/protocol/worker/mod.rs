@@ -22,6 +22,16 @@
 //!
 //! Nothing here performs I/O, reads a clock or uses ambient randomness, and the iteration order of
 //! a hash map never affects the output.
+//!
+//! The components share these terms:
+//!
+//! - The *view* is the node's picture of the members and the placement. During a ring change, several placement
+//!   versions are *live*. A version's *tag* is its number and its hash.
+//! - Ordinary keys and registers are two *key spaces*. Each partition has a *register partition* with the same
+//!   replicas.
+//! - Tombstone GC runs in numbered *rounds*. A record travels with the round of the copy that it came from, and a
+//!   replica refuses it after a later round has closed, because it could bring back a deleted value.
+//! - A `SeededDefect` is a deliberate bug that the simulator switches on to test its checkers.
 
 mod anti_entropy;
 mod continuation;

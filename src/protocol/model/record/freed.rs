@@ -14,7 +14,8 @@ use super::{Content, Record, Sibling};
 
 /// A shorter value takes about as much space as its fingerprint would.
 pub const FREED_BYTES_MIN: usize = 16;
-/// The bytes of values that a full disk accepts beside a freed one. It cannot tell if they are new.
+/// The most bytes of other values that a full disk accepts in a record with a freed one. The limit is small, because
+/// the store cannot tell whether those values are new.
 const KEPT_BYTES_MAX: usize = 4 << 10;
 
 impl Record {

@@ -36,6 +36,7 @@ pub struct Queued {
     /// The ballot that a quorum has confirmed since this read arrived, if any.
     pub confirmed: Option<Ballot>,
     pub place: Option<PlaceId>,
+    /// Whether an operation on one register runs even if a restore has closed its unit.
     pub is_restore: bool,
 }
 
@@ -171,6 +172,8 @@ impl Evaluation {
         effort: Effort,
     ) -> Result<Option<Answer>, RegisterError> {
         let operation = &request.operation;
+        // A fence passes both checks, because it neither reads nor changes the value. A blind Set passes the second,
+        // because its result is the same whether or not the old value has expired.
         if self.is_restoring && !request.is_restore && !matches!(operation, Operation::Fence(_)) {
             return Err(RegisterError::Restoring);
         }
@@ -227,6 +230,7 @@ impl Evaluation {
         );
         let mut states = self.workspace().states(keys);
         let mut ranges = transaction.evaluate_ranges(self.workspace());
+        // A step that closes or reopens a unit has already taken effect, and reads no register.
         if !is_on_unit && self.is_time_unknown && self.meets_ttl(transaction, &states) {
             return Err(RegisterError::NotStarted(Refusal::UncertainClock));
         }

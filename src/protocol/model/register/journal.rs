@@ -96,6 +96,7 @@ impl Journal {
 
     /// The record that commits the entries. A full disk refuses it if it has a new value.
     pub fn to_commit(&self, stamp: Stamp) -> Record {
+        // A journal has no version. Its `changed` only tells the store whether it is a new value (see `Purpose::of`).
         let grows = self.entries.iter().any(|(_, state)| state.value.is_some());
         self.encode(stamp, if grows { stamp } else { Stamp::default() })
     }

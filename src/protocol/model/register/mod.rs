@@ -1,6 +1,16 @@
 //! Registers: keys in a second key space, on which every operation is linearizable.
 //!
 //! This module has their keys, states and operations. `worker::registers` has the protocol.
+//!
+//! - The *proposer* is the one replica that runs all operations of a partition. A *ballot* numbers its *term*.
+//! - A *stamp* is a ballot and a sequence number. A register's *version* is the stamp of its last change.
+//! - A name hashes to a Redis Cluster *slot*. If it has a *hash tag*, the text in braces, only that text is hashed.
+//! - A *group* is the registers whose names share a prefix with a hash tag. They are its *items*.
+//! - A *turn* runs transactions and queries, while the proposer holds back all other requests for their slots.
+//! - A *place* is a reservation in the queue of one register.
+//! - A *unit* is a group, or the other registers of a hash tag. A restore *closes* it to clients while it is half
+//!   written.
+//! - An *allowance* is the size of the largest value or result that a request may move.
 
 mod change;
 mod collection;

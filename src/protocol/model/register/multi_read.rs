@@ -193,6 +193,8 @@ impl MultiRead {
         self.has_lost_pivot |= !has_succeeded;
         for at in std::mem::take(&mut self.pivot) {
             let entry = &mut self.entries[at];
+            // The caller has dropped its earlier value, and a pivot reports no version for the new one, so the next
+            // read must fetch. `seen` stays valid: if that read finds it again, the register has not changed since.
             entry.bytes = None;
             entry.is_proven = has_succeeded;
         }
@@ -240,6 +242,9 @@ impl MultiRead {
         let is_in_slot = |at: &usize| slot.is_some_and(|it| it == entries[*at].key.own_slot());
         let (pivot, mut claimed): (Vec<_>, Vec<_>) = restless.into_iter().partition(is_in_slot);
         let is_short = entries.len() <= EAGER_HOLDS_MAX;
+        // If the pivot has every restless register, the pass claims nothing: the versions are likely to prove the quiet
+        // ones, and their places would stay empty while the pivot is read. Any other pass holds the quiet ones too,
+        // except for the early passes of a long read.
         if (pivot.is_empty() || !claimed.is_empty()) && (is_short || self.pass >= HOLDING_PASS) {
             // The pivot would wait for a place in its own slot.
             claimed.extend(quiet.into_iter().filter(|at| !is_in_slot(at)));

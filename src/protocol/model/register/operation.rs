@@ -27,7 +27,7 @@ pub struct Request {
     pub min_zones: MinZones,
     /// The place that it fills.
     pub place: Option<Box<Place>>,
-    /// Whether it runs even if its unit is closed for a restore.
+    /// Whether an operation on one register runs even if its unit is closed for a restore. Transactions ignore it.
     pub is_restore: bool,
 }
 

@@ -154,6 +154,7 @@ impl Query {
 
     /// The range and the limits of the first listing round.
     pub fn scan(&self, key: &RegisterKey) -> RangeScan {
+        // Even a small limit lists many names, because some may be tombstones, which do not count toward it.
         let count = (self.limit as usize).min(self.items_max()).max(BASIC_RECORDS_MAX);
         RangeScan {
             keys: self.keys(key),
@@ -186,6 +187,7 @@ impl Query {
         for key in &listing.keys {
             let Some(state) = loaded.get(key).filter(|_| !is_full) else { break };
             records += 1;
+            // A snapshot may show a smaller, earlier state, but the turn has loaded the present one all the same.
             bytes += key.stored().bytes().len() + state.size().max(loaded.present[key].size());
             items += usize::from(state.value.is_some());
             is_full = items >= items_max

@@ -135,7 +135,8 @@ pub fn digest<'a>(items: impl Iterator<Item = (&'a [u8], u64)>) -> u128 {
     items.map(|(sort, version)| xxh3_128_with_seed(sort, version)).fold(0, u128::wrapping_add)
 }
 
-/// The first key after those of all registers whose stored keys start with `prefix`.
+/// The first key after those of all registers whose stored keys start with `prefix`. An empty prefix ends after the
+/// last database, which leaves out the keys of the journal and the promise.
 fn after_all_with(prefix: &[u8]) -> Bytes {
     match prefix.iter().rposition(|byte| *byte != u8::MAX) {
         Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat().into(),

@@ -140,6 +140,8 @@ impl KeptPage {
         if !self.has_gap() && self.kept.closed.is_empty() {
             return Rewound { entries, doubtful: Vec::new() };
         }
+        // A register may have changed in the gap if it is newer than the snapshot, or if GC has run. That matters only
+        // if others can depend on it: through a transaction in the partition, or through a shared hash tag.
         let is_doubtful = |(key, changed): &(RegisterKey, Stamp)| {
             let may_have_changed = self.has_collected || *changed > self.id.stamp;
             (may_have_changed && (self.has_transactions || key.tag().is_some()))

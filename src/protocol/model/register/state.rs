@@ -122,7 +122,7 @@ impl RegisterState {
         value.expiry.is_some_and(|expiry| expiry <= now)
     }
 
-    /// The time that it has left. It must not have expired.
+    /// The time that it has left. It must not have expired. The result is at least 1, because zero encodes no TTL.
     pub(crate) fn ttl_ms(&self, now: Wall) -> Option<u64> {
         self.expiry().map(|expiry| expiry.0.saturating_sub(now.0).max(1))
     }
@@ -171,6 +171,7 @@ impl RegisterState {
 impl Purpose {
     pub(crate) fn of(record: &Record) -> Self {
         let RegisterState { stamp, changed, value } = RegisterState::of(record);
+        // Only a `marker` has no header. A state whose stamp is above its last change is only being stored again.
         if record.siblings().iter().any(|sibling| sibling.request.is_none()) {
             Self::Promise
         } else if value.is_none() || changed != stamp {

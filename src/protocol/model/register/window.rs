@@ -97,6 +97,7 @@ impl PipelineWindow {
                 Some(claim) => claim.access = Access::Write,
             }
         }
+        // One key, or one command, is in order without places.
         if claims.len() < 2 || chosen.first()?.0.command == chosen.last()?.0.command {
             return None;
         }
@@ -104,6 +105,7 @@ impl PipelineWindow {
         let steps = chosen.into_iter().map(|(step, index)| (step.command, index)).collect();
         let mut candidates = Candidates { claims, steps, may_publish };
         let last = candidates.claims.len() - 1;
+        // The last key needs no claim if all its commands can be the tail.
         if candidates.ends(|index| index < last).1 == candidates.steps.len() {
             candidates.claims.pop();
         }
@@ -120,6 +122,7 @@ impl PipelineWindow {
     ) -> Assignment {
         let place = |index: usize| answers.get(index)?.place();
         let (prefix, end) = candidates.ends(|index| place(index).is_some());
+        // Places are worth using only if the round then runs more commands than it could without them.
         let gains = prefix > 0 && candidates.steps[end - 1].0 >= plain_end;
         let (prefix, end) = if gains { (prefix, end) } else { (0, 0) };
         let (steps, used) = (&candidates.steps[..end], candidates.keys(prefix));

@@ -31,6 +31,7 @@ pub fn ripe(record: &Record, wall: Wall, skew_ms_max: u64, bygone_max: usize) ->
     if is_dead(record, wall, skew_ms_max) {
         // Wait until the clock has passed the record's timestamps. Otherwise a write after its removal could be older
         // than the tombstone that another replica still holds, which would hide it.
+        // A register is exempt, because its stamps are ballots and sequence numbers.
         let has_passed = is_register(record) || record.seen().highest().wall() < wall;
         return has_passed.then_some(Ripe::Dead);
     }

@@ -147,7 +147,7 @@ impl CatchUp {
             && peers.postponing(since, SLOW_REPLAY_GAP, &cx.env).any(may_have_hints)
     }
 
-    /// From a node that is not a replica, a loss notice is a [referral](Referrals).
+    /// From a node that is not a replica, a loss notice is a [referral](Referrals). Only ordinary keys have those.
     pub fn on_loss_notice(&mut self, from: NodeId, partition: Partition, env: &mut Env) {
         if !partition.holds_registers() && other_replicas(partition, env).all(|it| it != from) {
             self.on_lost_write(partition, env);
@@ -256,6 +256,7 @@ impl CatchUp {
             }
             // Hints close most gaps, and cost less than a comparison.
             let is_replaying = is_receiving || has_hints(node, cx);
+            // A full disk could not store what it fetches. Either way, only writes that the peer has missed are urgent.
             if space == KeySpace::Ordinary && (is_replaying || cx.store.is_full) {
                 peer.limit_pass_to_missed();
             }

@@ -2,6 +2,10 @@
 //! deletes the entries that they cover.
 //!
 //! Invariant: an entry is deleted only after a later tree or a dirty marker of its partition is durable.
+//!
+//! The log says how each commit has changed a Merkle tree, so that a restart need not read the records. Each worker of
+//! each process writes its own *stream*, and a *generation* numbers the process. A *dirty marker* invalidates a saved
+//! tree.
 
 use std::collections::VecDeque;
 

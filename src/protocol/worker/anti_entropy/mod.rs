@@ -21,6 +21,11 @@
 //! whole partition only if they do not explain the difference.
 //!
 //! The leader keeps all the state of an exchange, and applies the rate limit.
+//!
+//! A *lane* is a fixed group of partitions, and an *outline* is a large record without its values. Pages carry the
+//! tombstone GC *round* of their copy, so that a replica can refuse *ghosts*: writes that a collected tombstone had
+//! deleted. A *late* copy has missed a round, and may hold some. The *due index* lists records by the time at which GC
+//! or expiry has work for them, and the *name index* lists keys in order.
 
 mod batch;
 mod catch_up;
@@ -459,6 +464,7 @@ impl AntiEntropy {
         if session.exchanged() > 0 {
             cx.env.event(WorkerEvent::Mended(peer, session.exchanged()));
         }
+        // Only rebuilds and transfers wait for this signal. They compare no roots, so they never end as `Equal`.
         if end == End::Repaired {
             cx.env.signal(Signal::Synced(goal, peer));
         }

@@ -58,6 +58,8 @@ impl RateLimit {
         let tuning = &env.config.tuning;
         let rate =
             if is_urgent { tuning.rebuild_bytes_per_second } else { tuning.sync_bytes_per_second };
+        // Only a transfer pays for each partition. While the node serves requests it pays much more, so that it yields
+        // the CPU: at 16 MiB/s, about 8 ms if the leaves differ, and 0.5 ms if they are equal.
         let (bytes, overhead) = match work {
             Work::Page { bytes, records } => (bytes as u64, weight(0, records)),
             Work::Leaves { .. } if !matches!(goal, Goal::Transfer(_)) => (0, 0),

@@ -54,6 +54,8 @@ impl Recovery {
         }
         for (key, value) in page.entries {
             let Some((stream, slot)) = Stream::of_key(&key) else { continue };
+            // A generation numbers a process, and streams sort by it. The changes of this process are already in
+            // memory, so the replay ends at its first stream. The streams of other workers' lanes are skipped.
             if stream.generation >= own.generation {
                 return true;
             } else if stream.lanes() & own.lanes() != 0 {

@@ -1,4 +1,7 @@
 //! What a new replica does with the records of a partition when its disk is short of space.
+//!
+//! A copy is *early* until every member has acknowledged a placement version that includes it. After that, the ring
+//! change waits for it.
 
 use coterie_base::Partition;
 
@@ -29,6 +32,7 @@ pub fn intake(partition: Partition, cx: &Context) -> Intake {
     };
     // If a later version has taken the partition back, the copy would only be deleted again.
     let is_useless = !acked.is_replica(partition);
+    // A copy that has missed a GC round is never deferred. The lost marker would overwrite that of its quarantine.
     if (cx.store.is_full || is_useless) && !cx.gc.is_late(partition) {
         Intake::Defer
     } else {

@@ -51,6 +51,7 @@ impl Responder {
         cx: &mut Context,
     ) {
         let Request { sender, partition, call } = request;
+        // A `Fold` names a lane by its first partition, which this node need not replicate.
         let is_mine = request.has_same_view(cx)
             && (matches!(ask, SyncAsk::Fold(_)) || cx.env.is_replica(partition));
         let is_busy = self.is_busy(batches);
@@ -65,6 +66,7 @@ impl Responder {
             }
             SyncAsk::Page(_) | SyncAsk::Push(..) if is_busy => SyncAnswer::NotNow,
             SyncAsk::Page(range) => {
+                // If the peer holds nothing, every record will be sent, so outlines would only cost a second read.
                 let lacks_all = range.held.is_empty() && range.leaves == LeafSet::ALL;
                 let asked = begin_page(request, range, None, cx);
                 return self.read_page(asked, lacks_all, cx);
@@ -75,6 +77,7 @@ impl Responder {
                 return cx
                     .defer_partition(partition, Waiter::Deferred(partition, sender.from, call));
             }
+            // A loss notice is an empty push. The dispatcher has acted on it, and its empty batch acknowledges it.
             SyncAsk::Push(round, records) => match open_records(partition, &records, cx) {
                 Ok(records) => {
                     cx.notify_if_behind(sender.from, partition, round);

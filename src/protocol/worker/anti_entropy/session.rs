@@ -126,6 +126,7 @@ impl Session {
             Goal::Compare(lane) | Goal::CatchUp(lane) => {
                 (None, Overlap::new(view, peer).in_lane(lane).collect())
             }
+            // The first replica of a rebuild is asked for everything, so no trees are compared.
             Goal::Rebuild(partition) if !cx.losses.is_refilled(partition) => {
                 (Some(Box::new(Walk::new(partition, LeafSet::ALL))), vec![])
             }

@@ -313,7 +313,8 @@ impl MerkleTrees {
     }
 
     /// Updates the set of replicated partitions, at startup and when the placement changes.
-    /// `awaits_cleanup` tells whether a partition still has data from an earlier placement.
+    /// `awaits_cleanup` tells whether a partition still has data from an earlier placement. A partition that may have
+    /// data and is no longer replicated here is *orphaned*, which schedules its deletion.
     pub fn on_placement_changed(
         &mut self,
         awaits_cleanup: impl Fn(Partition) -> bool,
@@ -438,6 +439,7 @@ impl MerkleTrees {
         // The result is out of date if the partition was queued again, or is being quarantined.
         let is_current = !self.rescans.is_due(partition) && !cx.gc.is_late(partition);
         if is_current && self.install(partition, summary, cx) {
+            // The tree in memory was wrong, so a restart must not recover it from the saved tree and the log.
             cx.env.stats.trees_rebuilt += 1;
             cx.store.commit(vec![dirty_marker(partition, true)], Waiter::None, &mut cx.env);
             report_correction(partition, cx);

@@ -10,6 +10,9 @@
 //!
 //! Invariant: a hint is deleted only after all its recipients have stored it durably, and only if it
 //! has not changed since it was sent. For a leaving node, a majority is enough if the others refuse it.
+//!
+//! A *transfer* moves this node's data to the new replicas in a ring change, which waits for it. An *early copy* does
+//! the same before every member has acknowledged the change, and nothing waits for it (see `rebalance`).
 
 mod delivery;
 mod ledger;

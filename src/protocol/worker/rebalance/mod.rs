@@ -29,6 +29,9 @@
 //! A hint of a moving partition is deleted only when every replica in every live version has it. Its
 //! target alone is not enough, because the target's own transfer may already have passed the key.
 //! The transfer does not wait for a replica that refuses it.
+//!
+//! A version's *tag* is its number and its hash. The *view epoch* counts the views that this worker has received. A
+//! *cut* lists the records that a tombstone GC round removes, and a *late* copy has missed such a round.
 
 mod cleanup;
 mod early_copy;

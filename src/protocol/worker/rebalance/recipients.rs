@@ -46,6 +46,8 @@ pub fn awaited<'a>(
             || (env.has(SeededDefect::SkipTooManyReplicas)
                 && route.view.versions_of(&target.name).contains(base))
     };
+    // A replica of the base gets a push in two cases only: the newer version has fewer replicas, or this node will
+    // delete its copy although a new replica has deferred its own.
     let is_recipient = |target: &Target| {
         let mut places = target.versions.places().filter(|at| *at > base && versions.contains(at));
         places.any(|at| {

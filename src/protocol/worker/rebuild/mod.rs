@@ -7,6 +7,11 @@
 //! Another replica may be rebuilding the same data. It answers with what it has, so neither waits
 //! for the other. This is safe: W replicas acknowledged each write, so after the loss of up to W-1
 //! disks at least one replica still holds the write when it is asked.
+//!
+//! A durable *marker* records each loss, so that a restart resumes the rebuild. A *rolled-back* disk is an old copy of
+//! a node's directory. Its node gets a new ID, and `View::has_past` is then true. A *late* copy has missed a tombstone
+//! GC round, and must drop the values that the round deleted before it is rebuilt. An *arc* is an ordinary partition
+//! together with its register partition.
 
 mod notice;
 mod partitions;

@@ -297,6 +297,7 @@ impl PartitionRebuild {
         let Some(view) = cx.env.view().filter(|view| view.is_member()) else { return };
         let has_past = view.has_past;
         if cx.env.route(partition).is_some() && self.stop(partition, sync, cx) {
+            // A rolled-back disk may have forgotten GC rounds. The marker makes it ask for them, even after a restart.
             let change = if has_past {
                 cx.losses.note_forgotten_rounds(partition);
                 LossMarker::Elsewhere.set(partition)

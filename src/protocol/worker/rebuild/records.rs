@@ -122,6 +122,7 @@ impl RecordRebuild {
             && let Some(shared) = self.notices.remove(&partition)
         {
             let route = cx.env.route(partition);
+            // The other members are called again only if every replica has answered. Otherwise the notice has failed.
             let may_send = route.is_some_and(|route| shared.notice.has_reached_replicas(&route));
             self.send_or_fetch(partition, shared, may_send, cx);
         }

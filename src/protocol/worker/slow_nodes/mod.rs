@@ -49,6 +49,7 @@ impl SlowNodes {
 
     pub fn report(&mut self, cx: &mut Context) {
         self.is_report_due = false;
+        // Announcements of registers only share the monitor's gossip. `registers/warming.rs` sends its own reports.
         let activity = Activity {
             has_clients: mem::take(&mut self.has_clients),
             announces_registers: false,

@@ -2,6 +2,10 @@
 //!
 //! In each interval, the monitor samples its own disk, judges the watched nodes, chooses whom to watch next, pings
 //! them, and derives the slow nodes from the reports of all members.
+//!
+//! The pings also carry a signal that has nothing to do with slow nodes, because their gossip already reaches the data
+//! path of every member. A worker that has register requests and a distant peer *announces* that. Each monitor then
+//! emits `RegistersInUse`, and its workers take over their register partitions in advance (see `registers/warming.rs`).
 
 use std::mem;
 
@@ -41,8 +45,9 @@ pub struct Monitor {
     members: SmallMap<NodeId, Member>,
     watched: WatchList,
     reports: Reports,
-    /// See [`Gossip`].
+    /// Rises while any member has clients or sees a slow node. A monitor that hears a higher count stays awake.
     activity_count: u64,
+    /// Rises with each announcement. Only a higher count emits `RegistersInUse`, so repeated gossip has no effect.
     announcements: u64,
     /// What the workers have reported in this interval.
     activity: Activity,
@@ -74,6 +79,7 @@ impl Monitor {
             self.busy_until = env.now.mono.after_millis(BUSY_MS);
             self.wake(env);
         }
+        // An idle monitor sends no pings, so the announcement spreads only if it wakes the monitors on its way.
         if activity.announces_registers {
             self.activity_count = self.activity_count.saturating_add(1);
             self.wake(env);

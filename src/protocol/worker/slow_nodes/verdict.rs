@@ -17,6 +17,7 @@ pub fn slow_nodes(mut all: Vec<Suspicion>, members: usize) -> Vec<NodeId> {
     let mut slow = Vec::new();
     while let Some(node) = most_suspected(&all) {
         slow.push(node);
+        // A single node can always be slow, even in a cluster of two.
         if slow.len() > 1 && 2 * slow.len() >= members {
             return Vec::new();
         }

@@ -274,6 +274,8 @@ impl CatchUp {
         let others = self.may_know(&route);
         let must_wait = has_learned && !cx.rpc.peers.should_ask_all(others.iter().copied());
         self.attempts = if must_wait { 0 } else { self.attempts + 1 };
+        // The limit on attempts applies only once a member has said that it does not know the cuts. Silence alone never
+        // leads to a quarantine.
         if !others.is_empty() && (self.attempts <= ATTEMPTS_MAX || self.unaware.is_empty()) {
             let request = RoundMessage::Missed { after: self.after, closed: self.closed };
             for member in others.into_iter().flatten() {

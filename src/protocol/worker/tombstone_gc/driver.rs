@@ -94,6 +94,7 @@ impl Driver {
                 return self.sweep.postpone(&mut cx.env);
             }
             let is_eligible = |partition| {
+                // An abandoned partition cannot wait, because its rebuild may itself be waiting for the next round.
                 let is_unsettled = is_ring_changing(cx) || cx.is_any_rebuilding(partition);
                 (!is_unsettled || self.abandoned.contains(&partition))
                     && !self.rounds.contains_key(&partition)

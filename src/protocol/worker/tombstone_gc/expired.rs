@@ -115,6 +115,7 @@ impl ExpirySweep {
             return self.schedule(FAILURE_PAUSE_MS * 1_000, &mut cx.env);
         }
         let interval = cx.env.config.tuning.collect_interval;
+        // GC gets no grace period if it is off, if a hint or an unreachable member can stall it, or if space is short.
         let is_urgent = interval == 0 || cx.store.is_full || has_hints || !all_reachable(cx);
         self.grace_ms =
             if is_urgent { 0 } else { (interval / 1_000 * 2).clamp(GRACE_MS_MIN, GRACE_MS_MAX) };

@@ -12,6 +12,9 @@
 //! reappears after the record is gone, deleted data returns. A *late* replica has missed a round, and may hold ghosts.
 //!
 //! The state that other components read is in `services/gc_state.rs`, and their rules are in `services/gc_rules.rs`.
+//!
+//! A partition's first replica is the *driver* of its rounds. The *due index* (`services/due_index.rs`) lists records
+//! by the time at which they can be freed or collected, so that a sweep reads no others.
 
 mod candidates;
 mod catch_up;

@@ -245,6 +245,7 @@ impl Participant {
         let (state, Reached { number, closed, id }) = (cx.gc.state(partition), reached);
         match state.judge_news(closed)? {
             RoundVerdict::Late => return Some(MissedRound(closed)),
+            // `id` names the peer's last opened cut, so it shows which cut closed only if `number == closed`.
             RoundVerdict::CloseFirst if number == closed && id == state.id => {
                 self.close(partition, None, cx);
             }

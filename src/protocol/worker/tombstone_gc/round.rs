@@ -180,7 +180,8 @@ impl Round {
         never_will && name.is_some_and(|name| self.waiting.contains(name))
     }
 
-    /// Counts a survey reply, and opens the round after the last one.
+    /// Counts a survey reply, and opens the round after the last one. With `may_be_empty`, it opens even without
+    /// records, to bring all members to one number after an abandoned round.
     pub fn on_surveyed(
         &mut self,
         from: NodeId,

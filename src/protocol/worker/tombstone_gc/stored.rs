@@ -36,7 +36,8 @@ pub fn load(page: &Page, cx: &mut Context) {
     }
 }
 
-/// Writes the join marker if this node is in a live ring version, but not in the oldest.
+/// Writes the join marker if this node is in a live ring version, but not in the oldest. After a restart, the marker
+/// tells GC state that was learned in this membership from that of an earlier one.
 pub fn mark_joined(view: &View, cx: &mut Context) {
     if view.oldest().my_member().is_some() {
         return;

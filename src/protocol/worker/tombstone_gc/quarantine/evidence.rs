@@ -55,6 +55,8 @@ impl Probe {
     ) -> Option<Self> {
         let partition = id.partition;
         let route = cx.env.route(partition)?;
+        // Each lost disk leaves a fenced node ID. If the only one is this node's former ID, no other replica has
+        // replaced its disk, so all are witnesses.
         let own_predecessors = usize::from(route.view.is_replacement || route.view.has_past);
         let is_only_loss = route.view.fenced.len() <= own_predecessors;
         let is_witness = |node| is_only_loss || witnesses.0.contains(&(partition, missed, node));

@@ -10,6 +10,9 @@
 //!                              └──────── no ────────▶ it moves to a key that nothing serves
 //!   release:  deletes those keys once there is evidence, or the local replica has a successor
 //! ```
+//!
+//! A *late* replica has missed a GC round, and a *ghost* is a write that a record removed in that round had superseded.
+//! *Evidence* shows that the other replicas hold every acknowledged write, so that a record which they lack is a ghost.
 
 mod evidence;
 mod job;
