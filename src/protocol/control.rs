@@ -18,6 +18,17 @@
 //!
 //! The core is deterministic: the same seed and inputs give the same effects. Due timers run before
 //! an input, unless the process was paused. Failure detection changes placement only through healing.
+//!
+//! The components share these terms:
+//!
+//! - A *name* is a position in the ring, and a *node ID* is one data directory. The *membership log* gives each name
+//!   its current ID. Those IDs are the *voters*, and decide the log's entries, the *admissions*, with Paxos.
+//! - A replaced or removed node ID is *fenced*: all members refuse it for good.
+//! - A *boot* is a random number that identifies one process. The *generation* counts a directory's starts.
+//! - A *mark* is the highest commit that a peer has heard of from a node. A process is *confirmed* once its peers'
+//!   marks show that its disk was not rolled back.
+//! - A *hello* is the first frame of a stream. A *challenge* asks a connected process whether it is alive.
+//! - A *tag* names a placement version by its number and hash. During a ring change, several versions are *live*.
 
 mod absences;
 mod admission;

@@ -2,6 +2,8 @@
 //!
 //! Debug builds and builds with the feature `seeded-defects` can enable them. The simulator must catch
 //! each one (see `sim/src/defects.rs`). In other builds, the compiler removes them.
+//!
+//! The descriptions use the words of `docs/glossary.md` and `docs/internals/terms.md`.
 
 macro_rules! seeded_defects {
     ($($(#[$doc:meta])* $name:ident,)+) => {

@@ -100,7 +100,7 @@ impl Page {
         Ok(Self { done: true, ..page })
     }
 
-    /// The answer to a seek.
+    /// The answer to a `WorkerEffect::Seek`. Its keys are the prefixes that may have a record.
     pub fn of_prefixes(prefixes: Vec<Bytes>) -> Self {
         Self { entries: prefixes.into_iter().map(|it| (it, Bytes::new())).collect(), done: true }
     }

@@ -22,7 +22,7 @@ impl CongestionWindow {
     }
 
     pub fn on_response(&mut self, micros: u64, distance: u64, extra_max: usize) {
-        // A much faster response came from a near node.
+        // A much faster response came from a near node, so it says nothing about the room on a distant link.
         if !self.shrink_if_late(micros, distance) && micros >= self.distance / 2 {
             self.grow(extra_max);
         }

@@ -6,6 +6,9 @@
 //! - A peer that misses a deadline is *late*. No call waits for it until it answers in time again.
 //! - A peer without a link, or with a silent one, is reached through another.
 //! - Messages are delivered in [causal order](causal). Other calls do not wait for them.
+//!
+//! A *boot* is a random number that identifies one process. A call's *position* is the total `weight` of its process's
+//! calls so far, so the difference of two positions estimates a backlog in bytes.
 
 mod causal;
 pub mod frame;

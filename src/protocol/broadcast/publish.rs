@@ -2,6 +2,9 @@
 //!
 //! Channels and payloads alternate. A last, odd argument has the positions of each message, and older
 //! builds ignore it. If a message is sharded, that argument ends with one flag byte for each message.
+//!
+//! A message has two *positions*: in the sequence that its connection has sent, and in the versions of the register
+//! whose commit published it. They let a receiver find a message that a later one has overtaken.
 
 use bytes::{BufMut as _, Bytes};
 use coterie_base::Key;
@@ -113,8 +116,9 @@ pub fn messages(args: &[Bytes]) -> impl Iterator<Item = Message> {
     })
 }
 
-/// Whether half of the members have answered. A node takes seconds to notice that it is cut off, and must not confirm
-/// messages meanwhile. If it then died, no subscriber would learn that they were lost.
+/// Whether half of the members have answered. `answers` must include this node's own. A node takes seconds to notice
+/// that it is cut off, and must not confirm messages meanwhile. If it then died, no subscriber would learn that they
+/// were lost.
 pub fn is_confirmed(answers: &[Counts], members: usize) -> bool {
     answers.len() >= members.div_ceil(2)
 }

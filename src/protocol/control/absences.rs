@@ -1,4 +1,8 @@
 //! The state that follows from the notes in the membership log: the healing policy, and the absent members.
+//!
+//! Healing first takes a dead member *out*, so that new placement versions omit it, and removes it later. A *seat* is
+//! the zone and weight that a member gets back if it returns. Healing limits how far the ring shrinks below the
+//! *baseline*.
 
 use std::ops::Range;
 
@@ -121,6 +125,7 @@ impl Absences {
         let was_out = admission.removes() && self.out.remove(name);
         match &admission.note {
             Some(Note::Policy(policy)) => {
+                // The first policy and `coterie heal --resume` both accept the ring as it is now.
                 if self.policy.is_none_or(|before| policy.resumes(before)) {
                     self.baseline = members;
                     self.healed.values_mut().for_each(|it| it.is_accepted = true);

@@ -150,6 +150,7 @@ impl Bootstrap {
         if !is_ready || all - self.missing(env).len() < needed {
             return None;
         }
+        // A promise covers one list of descriptors. If one has changed, as after an emptied disk, a new round is due.
         let mine = self.promises.get(name);
         let Some(Promise { founders, .. }) =
             mine.filter(|mine| mine.founders.iter().eq(self.descriptors.values()))

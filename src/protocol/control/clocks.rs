@@ -9,6 +9,9 @@
 //! can confirm the local clock but not overrule it. Only [`Probes`] can, and none are sent while all
 //! clocks agree. A clock that seems behind may only have been delayed, so just its owner is probed. All
 //! members are probed once a clock provably differs.
+//!
+//! Clocks are compared as a `ClockBase`: their reading when the local monotonic clock was zero. It stays constant until
+//! that clock is stepped, so readings of different ages are comparable.
 
 use std::collections::BTreeSet;
 
@@ -202,6 +205,7 @@ impl Clocks {
     fn compare(&mut self, now: Now, members: &Members) -> ExpiryClock {
         let local = ClockBase::of(now);
         let poll = Poll::new(now, members, &self.probes);
+        // A single node's step may still be undone. Until it has lasted, it must not move the time and expire values.
         let is_blip = members.is_alone() && self.was_doubted_within(BLIP_MS_MAX, now);
         // Half the tolerance, so that a clock at its edge is not taken and dropped in turn.
         if poll.backs_local && self.time.is_none_or(|it| it.distance_ms(local) <= TOLERANCE_MS / 2)
@@ -227,6 +231,8 @@ impl Clocks {
             self.probes.hurry();
         }
         let has_dissent = members.connected().any(|peer| self.dissenters.contains(&peer.id));
+        // Rounds of probes continue while the time differs from the local clock. A new dissenter causes one round, and
+        // further ones only while no majority backs the local clock.
         self.wants_probe = range != Interval::at(local)
             || (has_dissent && (has_new_dissent || self.wants_probe || !poll.backs_local));
         self.publish(now, range, members, &poll)
@@ -276,6 +282,7 @@ impl Clocks {
         members: &Members,
         poll: &Poll,
     ) -> ExpiryClock {
+        // In both cases either end may be right, so a wide range refuses no request. It only lengthens TTLs.
         let is_tie = self.may_be_tied || self.is_inherited;
         let width_ms_max = if is_tie { self.skew_ms_max } else { ORDINARY_MS_MAX };
         let fault = match self.time {
@@ -290,6 +297,7 @@ impl Clocks {
         };
         let before = self.published.comparison().copied();
         let is_answered = poll.is_complete || poll.median.is_some();
+        // A new fault makes requests wait for `CHECK_MS` before they fail, because answers may still clear it.
         if fault.is_some() && before.is_none_or(|it| it.fault != fault) {
             self.doubted = Some(now.mono);
         } else if fault.is_none() && (is_answered || poll.backs_local) && !members.is_alone() {

@@ -81,6 +81,7 @@ impl Creation<'_> {
             None if env.is_initial_member(&env.identity.name) => {
                 self.bootstrap.exclusion(env).map(Refusal::ClusterExists)
             }
+            // This node may still join that cluster. If it does not, `failure` answers when the attempt ends.
             None if self.discovery.known_member(env).is_some() => None,
             None => {
                 let connected = peers.iter().filter(|(_, peer)| peer.is_connected());

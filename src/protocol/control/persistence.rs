@@ -1,7 +1,8 @@
 //! Tracks the control core's writes to disk.
 //!
 //! A *write* is numbered, and its follow-up runs only after the driver reports it durable. A *note*
-//! has no follow-up. Notes are batched, and a crash may lose the latest ones.
+//! has no follow-up. Notes are batched, and a crash may lose the latest ones. They are unrelated to the notes in the
+//! membership log.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -41,7 +41,8 @@ pub struct StoredCluster {
 
 impl StoredCluster {
     /// Decodes the entries under [`META_PREFIX`](super::persistence::META_PREFIX), skipping damaged
-    /// ones. Returns `None` without a bootstrap record.
+    /// ones. Returns `None` without a bootstrap record. `node` is the directory's owner. Without it, the stored
+    /// progress through ring changes is ignored, and `read_version` is 0.
     pub fn read(entries: &[(Bytes, Bytes)], node: Option<&(NodeId, NodeName)>) -> Option<Self> {
         let (_, bootstrapped) = entries.iter().find(|(key, _)| key == BOOTSTRAPPED_KEY)?;
         let (name, record) = Cluster::decode_stored(bootstrapped)?;

@@ -185,6 +185,7 @@ impl Upgrade {
         let steps = announcement.steps.join(announced.map_or(Steps::NONE, |known| known.steps));
         let announced = Some(Announcement { steps, ..announcement });
         peers.set_features(from, PeerFeatures { announced, is_bootstrapping });
+        // An active level proves that every member has committed to it, so this node takes all steps at once.
         if speaks_for(cluster, from) && steps.active <= self.supported {
             self.take_steps(env, Steps::activated(steps.active));
         }
@@ -314,8 +315,8 @@ impl Upgrade {
         now.micros_since(*rejected.entry(hello.record.boot).or_insert(now)) < COMMIT_MICROS
     }
 
-    /// Handles a peer's rejection if it states a requirement, and returns whether it did. Only a
-    /// peer that this node has dialled is believed.
+    /// Follows the requirement in a peer's rejection, but only if this node has dialled that peer. Returns false if the
+    /// caller must still handle the rejection.
     pub(crate) fn on_rejection(
         &mut self,
         env: &mut Env,
@@ -329,7 +330,8 @@ impl Upgrade {
         if was_dialled && speaks_for(cluster, by) {
             self.meet_requirement(env, requirement);
         }
-        // An empty node is at the oldest level until it has read this node's hello.
+        // The caller warns only of a dialled non-member that requires at least this node's level. A lower level is
+        // routine, because an empty node is at the oldest level until it has read this node's hello.
         !was_dialled || speaks_for(cluster, by) || requirement.level < self.requirement().level
     }
 
@@ -423,6 +425,8 @@ fn disconnect_unprepared(
     for id in peers.connected() {
         let features = features_of(peers, id);
         let steps = features.announced.map_or(Steps::NONE, |theirs| theirs.steps);
+        // A member that is one step behind keeps its stream, because its directory is already closed to older builds.
+        // Initial members skip that step.
         let is_next = steps.prepared >= level || (cluster.is_none() && features.is_bootstrapping);
         if steps.committed < level && !(is_next && members.contains(&id)) {
             let why = format!("reconnect at feature level {level}");

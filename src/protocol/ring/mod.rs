@@ -1,4 +1,8 @@
 //! Which nodes replicate a partition, and how that changes.
+//!
+//! A *placement version* is a table of N replicas for each of Q partitions, and its *tag* is its number and hash.
+//! During a ring change, several versions are *live*, and each member publishes its progress as three *trackers*.
+//! *Rivals* are concurrent versions with the same parent.
 
 pub mod capacity;
 mod placement;

@@ -1,8 +1,8 @@
 //! The durable marker of a partition that this node has lost and must rebuild.
 //!
-//! Its key in [`Space::Meta`] is `lost/` and the partition, big-endian, and its value is a [`LossMarker`]. A lost partition
-//! accepts writes, but its answers do not count toward R. An emptied or rolled-back directory marks all partitions in
-//! one batch, before it uses its node ID. A marker is removed once all other replicas have been merged.
+//! Its key in [`Space::Meta`] is `lost/` and the partition, big-endian, and its value is a [`LossMarker`]. A lost
+//! partition accepts writes, but its answers do not count toward R. An emptied or rolled-back directory marks all
+//! partitions in one batch, before it uses its node ID. A marker is removed once all other replicas have been merged.
 //!
 //! An ordinary partition's marker also covers its register partition. If that is still lost when the marker is removed,
 //! the same commit gives it a marker of its own.

@@ -1,4 +1,7 @@
 //! What a worker stores beside records.
+//!
+//! A *lane* is a group of partitions that one worker owns. Each ordinary partition has a *register partition* with the
+//! same replicas, which holds its registers.
 
 mod change_log;
 pub mod lost;

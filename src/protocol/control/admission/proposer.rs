@@ -104,6 +104,7 @@ impl Admissions {
                      from the other replicas"
         );
         env.log(Level::Warn, line);
+        // The delay gives the members time to report that the predecessor is still running.
         self.defer(env.now.mono);
         self.restart_round(env);
     }
@@ -236,7 +237,8 @@ impl Admissions {
 
     /// Drops obsolete proposals, and returns what to propose next.
     fn next_value(&mut self, env: &Env, topology: &Topology) -> Option<Admission> {
-        // An idle name may have joined the ring since. Then only an admin command removes it.
+        // A name may have joined the ring since its removal was proposed. A ring member's removal stands only if it is
+        // this node's own, a healing step, or a forced one that the earlier removals still allow.
         let (before, forced) = (self.proposals.len(), self.forced_removal.as_ref());
         self.proposals.retain(|name, proposal| {
             let is_forced = forced.is_some_and(|(forced, accept_loss)| {
@@ -304,7 +306,8 @@ impl Admissions {
         admission: Admission,
         accept: bool,
     ) -> Claim {
-        // A round asks for a vetoed value again only after it has failed to rule the value out.
+        // `commanded` lets acceptors waive their vetoes. A step that takes a member out gets it without an operator,
+        // because a round asks for a vetoed value again only after it has failed to rule the value out.
         let is_bound = accept && self.vetoed.as_ref().is_some_and(|(it, _)| *it == admission);
         let commanded = (admission.removes() && self.is_forced(&admission.name))
             || (admission.takes_out() && is_bound);
@@ -391,6 +394,7 @@ impl Admissions {
             return;
         }
         let progress = match ruling {
+            // That value could not be appended to this node's log, so it must not be adopted.
             Ruling::Promised(Some((_, voted))) if !cluster.follows(&voted) => return,
             Ruling::Promised(before) => bid.promised(from, before, cluster.ids.len()),
             Ruling::Accepted => bid.accepted(from, cluster.ids.len()),
@@ -527,6 +531,7 @@ impl Admissions {
     pub(crate) fn on_durable(&mut self) {
         self.writing = false;
         self.withdraw_healing(None);
+        // A reaffirmation only had to get the open instance decided, which has now happened.
         self.proposals.retain(|_, proposal| proposal.id != proposal.predecessor);
     }
 

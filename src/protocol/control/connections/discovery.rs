@@ -277,6 +277,8 @@ impl Discovery {
         if is_known || self.seeds.contains(&address) || hello.record.boot == env.identity.boot {
             return Ok(());
         }
+        // In the first case, this node may be a copy at the address of a former peer, and the caller one of the
+        // originals. In the second, it is empty, and a cluster that its seeds do not name would recruit it.
         let former = &self.former_peers;
         let is_original =
             former.contains(&(id, address)) || (id == env.identity.id && !former.is_empty());

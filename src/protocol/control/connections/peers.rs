@@ -290,6 +290,7 @@ impl Peers {
         if !self.make_room(*id) {
             return Err(RejectionCode::Later.with("too many nodes are known"));
         }
+        // The hello supersedes a disconnected node ID of the same name, whose address need no longer be dialled.
         self.map.retain(|other, peer| {
             other == id || peer.record.descriptor.name != *name || peer.is_connected()
         });

@@ -51,6 +51,7 @@ impl Control {
         }
     }
 
+    /// Acts on what the log says about this node ID. A node that may keep it asks for its name, if another ID has that.
     pub(super) fn check_standing(&mut self) {
         if !self.recovery.fencing.enforce(&mut self.env, &self.topology) {
             self.admissions.claim_own_name(&mut self.env, &self.topology);
@@ -79,6 +80,7 @@ impl Control {
     }
 
     pub(super) fn on_command(&mut self, id: AdminCommandId, command: AdminCommand) {
+        // `coterie init` is meant for a node that is not ready yet, so it skips the next check.
         if command == AdminCommand::Init && !self.env.conditions().draining {
             return self.bootstrap.init.begin(&mut self.env, id);
         }

@@ -3,6 +3,9 @@
 //! 1. It runs the timers that are due.
 //! 2. It routes the input to the component that owns it.
 //! 3. It *reconciles*: every component acts on the resulting state. A routine input skips this, and pacing defers it.
+//!
+//! `control.rs` defines the shared terms, such as voter, fenced, mark and confirmed. A *claimant* is a node that waits
+//! to replace the node ID of its name. The *floor* is the oldest feature level at which this build serves.
 
 mod bootstrap;
 mod changes;
@@ -62,6 +65,7 @@ impl Control {
             self.start();
         }
         self.clocks.watch_local_clock(now);
+        // A timer other than SWIM's makes the step urgent, because it may be the one that ends a deferral.
         let urgency = if self.run_timers() { Urgency::of(&input) } else { Urgency::Now };
         let is_routine = urgency == Urgency::Routine && !self.clocks.is_due(now);
         self.on_input(input);
@@ -205,6 +209,7 @@ impl Control {
         self.resume_after_rollback();
         let Self { env, peers, topology, detector, .. } = self;
         peers.publish_reachability(env);
+        // Reachability is part of what this node gossips about its peers, so a change needs a second update.
         detector.update_peers(env, peers);
         if let Some(cluster) = topology.cluster() {
             let has_consent = self.recovery.consent.rollback;

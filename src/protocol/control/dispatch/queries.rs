@@ -83,8 +83,8 @@ impl Control {
             .or_else(|| why_not_in_ring(env, peers, topology).map(|it| Cause::RingChange.with(it)))
     }
 
-    /// Whether this node is ready and reaches a majority of members. It is ready much earlier if all
-    /// nodes restart at new addresses.
+    /// Whether this node is ready and reaches a majority of members. If all nodes restart at new addresses, each is
+    /// ready long before it has found the others.
     pub fn is_settled(&self) -> bool {
         self.not_ready().is_none() && self.topology.reaches_majority(&self.peers)
     }

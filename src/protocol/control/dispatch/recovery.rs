@@ -19,6 +19,7 @@ impl Control {
     /// [`Self::needs_rebuild_reports`].
     pub fn configure_recovery(&mut self, consent: Consent) {
         self.recovery.consent = consent;
+        // From the first report on, a peer that has replaced a disk counts as a copy only if it is listed.
         self.recovery.last_copy.on_reports(BTreeSet::new());
     }
 
@@ -83,6 +84,7 @@ impl Control {
         }
         let Some(lost) = self.lost_majority() else { return };
         let is_rolled_back = self.recovery.origin(&self.topology) == Origin::RolledBack;
+        // Empty disks cannot vote for their old IDs, so resuming helps only if this node or a peer was rolled back.
         if lost.needs_stand_in && !is_rolled_back && !self.admissions.has_heard_stand_in() {
             return;
         }

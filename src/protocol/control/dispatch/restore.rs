@@ -41,7 +41,7 @@ use crate::wire::FeatureLevel;
 
 impl Control {
     /// Restores a core from `durable`: the entries of [`Meta`](crate::step::Space::Meta) whose keys
-    /// begin with `control/`.
+    /// begin with `control/`. They must be sorted by key, so that the membership log is replayed in order.
     ///
     /// # Errors
     /// [`ControlError`]: a configuration or a data directory that cannot be used.
@@ -157,6 +157,7 @@ impl Control {
         }
         self.discovery.restore(env, location, records);
         let id = env.identity.id;
+        // An older release does not update the witnesses, so they count only if the last confirmed process stored them.
         let witnesses = witnesses.filter(|it| it.are_of(id, marks.last_confirmed()));
         self.recovery.rollback = RollbackDetector::new(marks, starts.still_of(id), witnesses);
         let Some(mut cluster) = cluster else { return Ok(()) };

@@ -32,6 +32,7 @@ impl Control {
         let Err(rejection) = self.accept(conn, &hello) else {
             return self.on_connected(conn, &hello);
         };
+        // Dialling oneself, a retry and the first notice of the feature level are routine, and worth no warning.
         let is_expected = matches!(rejection.code, RejectionCode::Itself | RejectionCode::Later)
             || (rejection.code == RejectionCode::Stranger
                 && self.upgrade.is_first_notice(&self.env, &hello, &rejection));
@@ -70,6 +71,7 @@ impl Control {
     fn on_connected(&mut self, conn: ConnId, hello: &Hello) {
         let Self { env, peers, .. } = self;
         let (record, id) = (&hello.record, hello.record.descriptor.id);
+        // The first peer ends the wait for the seeds. Stored addresses that are not in use by now are learned again.
         self.discovery.drop_stored_addresses(env);
         self.discovery.save_later(record.descriptor.name.clone());
         self.recovery.fencing.on_connected(record.internal);
@@ -167,6 +169,7 @@ impl Control {
                     self.recovery.fencing.restart_with_new_id(env, topology, &evidence.text);
                 }
             }
+            // The peer has checked our mark of it, so the commit numbers that it has announced count from now on.
             ControlMessage::Recalled => {
                 self.recovery.rollback.on_commit(peers, from, CommitNumber(0), true);
             }

@@ -58,6 +58,8 @@ impl Delays {
         exposed: Option<&NodeName>,
     ) -> u64 {
         let advance = |(name, &silent_ms): (&NodeName, &u64)| {
+            // A shorter silence means that the member was heard in between, so its count starts over. An interval
+            // counts only if no guard protected the member at either end.
             let before = self.0.get(name).copied().filter(|it| it.silent_ms <= silent_ms);
             let before = before.unwrap_or(Delay { silent_ms: 0, counted_ms: 0, was_running: true });
             let is_running = exposed == Some(name);

@@ -128,7 +128,8 @@ fn judge_reports(
     let newest = &facts.live[facts.live.len() - 1];
     let survivors = survivors(facts);
     let mut silences = check_survivors(facts, reports)?;
-    // A member's count starts over when it restarts, so the shortest ones must not decide.
+    // A majority of all members must have missed it for the whole delay. A member's count starts over when it restarts,
+    // so the shortest ones must not decide.
     silences.cold_sort_by(|a, b| b.cmp(a));
     let agreed = silences.get(majority(survivors.len() + 1) - 1).copied().unwrap_or(0);
     if agreed < policy.after_ms {

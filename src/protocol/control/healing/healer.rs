@@ -46,7 +46,7 @@ impl Healer {
     pub(crate) fn on_admitted(&mut self, admission: &Admission) {
         self.policy.on_admitted(admission);
         if matches!(admission.note, Some(Note::Policy(_) | Note::Healed { .. })) {
-            // It is out of date.
+            // The activity describes the old policy or the removed member. The next tick computes it again.
             self.activity = None;
         }
     }
@@ -62,7 +62,8 @@ impl Healer {
         let Some(cluster) = cx.topology.cluster() else { return };
         let step = self.next_step(cx, cluster, is_coordinator, time);
         let policy = self.policy.wanted(cx.env, cluster, is_coordinator);
-        // A new hold takes precedence.
+        // A policy takes precedence, because it may be a new hold. Every log entry needs a name, so a policy travels in
+        // one that reaffirms this node's own ID.
         let wanted = policy.map(|it| (cx.env.identity.name.clone(), Note::Policy(it))).or(step);
         let wanted = wanted.filter(|_| !cx.env.conditions().draining);
         cx.admissions.withdraw_healing(wanted.as_ref().map(|(name, _)| name));

@@ -9,6 +9,10 @@
 //! Until the removal, nothing is irreversible: the member still counts in the old version, and the
 //! ring change waits for it. The membership coordinator proposes both log entries, each time from
 //! fresh reports of all other members.
+//!
+//! A *guard* is a condition that blocks healing. The *policy* in the membership log has the delay, and the end of an
+//! operator's *hold*, which suspends healing. A member that is *out* keeps its node ID, but new placement versions omit
+//! it. A *fenced* node ID is refused for good.
 
 mod delay;
 pub mod guards;

@@ -24,8 +24,9 @@ pub struct PolicyChange {
 }
 
 impl PolicyChange {
-    /// The log entries to propose, in order. A resume is an entry that changes nothing but the hold, so it
-    /// follows a new delay, and a delay that the cluster has already gets none.
+    /// The log entries to propose, in order. An entry that keeps the delay and has no hold is a *resume*, which also
+    /// accepts the removals so far. A requested resume therefore gets an entry of its own after a new delay, and an
+    /// unchanged delay gets none, because it could pass for a resume.
     pub fn entries(self, current: Option<Policy>) -> Vec<Self> {
         let after_ms = self.after_ms.filter(|ms| current.is_none_or(|it| it.after_ms != *ms));
         let entries = match self.hold_ms {

@@ -30,6 +30,7 @@ impl ChangeContext<'_> {
 
     /// Whether a change may start, with `spare` more versions left for later.
     pub(crate) fn allows(&self, situation: &Situation, change: &Change, spare: usize) -> bool {
+        // A plan in a stable ring is about to be finished or planned again, and a new one would overwrite it.
         (situation.is_changing() || !self.planner.has_plan()) && situation.allows(change, spare)
     }
 

@@ -134,6 +134,8 @@ fn validate_change(
     newest: &Placement,
     change: Change,
 ) -> Result<Task, Refusal> {
+    // A name that is still in an older live version must wait, because it cannot be admitted as new before that
+    // retires.
     let is_leaving = |member: &Member| {
         newest.member(&member.name).is_none() && cx.topology.is_in_ring(&member.name)
     };
@@ -174,6 +176,8 @@ fn validate_removal(
     if !force {
         return Err(Refusal::NeedsForce(name));
     }
+    // A running member is removed only if a replacement is stuck behind its undecided removal, because its own vote may
+    // be needed to decide that.
     if cx.topology.is_reachable(cx.peers, &name) && !(accept_loss && is_blocking) {
         return Err(Refusal::Lives(name));
     }

@@ -72,6 +72,7 @@ impl Sections<'_> {
             push.digests.map_or_default(|theirs| self.differing(self.digests(), theirs));
         if let Some(versions) = &push.versions {
             answer.views = self.views.newer_than(versions);
+            // Only the first push of an exchange has digests. Asking in reply to a later one could go on for ever.
             if push.digests.is_some() && self.views.lacks(versions) {
                 answer.versions = Some(self.views.versions());
             }

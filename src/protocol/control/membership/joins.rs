@@ -49,6 +49,7 @@ impl Joins {
         if !candidates.is_empty() {
             cx.reports.want(cx.env.now.mono);
         }
+        // Reports that were requested before the last peer connected could miss a candidate.
         let Some(reports) = settled.and_then(|since| cx.reports.since(cx.env, since)) else {
             return;
         };
@@ -110,6 +111,8 @@ impl Joins {
         let has_zones = members.into_iter().any(|member| !member.zone.is_empty());
         for (id, peer) in cx.peers.iter().filter(|(_, peer)| peer.is_reachable()) {
             let node @ Descriptor { name, .. } = &peer.record.descriptor;
+            // A node that has left or was taken out is still handing off its data. It can return only with a new node
+            // ID.
             let is_leaving = cx.topology.has_left(name, id) || cluster.absences.is_out(name);
             if !is_welcome(cx.env, cluster, name)
                 || is_leaving

@@ -1,4 +1,8 @@
 //! Membership changes, automatic and by admin command, and the exchange of cluster state.
+//!
+//! The *membership log* gives each name its node ID, in entries called *admissions*. Those IDs are the *voters*,
+//! whether or not a placement version has their names. During a ring change, several versions are *live*. Healing takes
+//! a dead member *out* of new versions before it removes that member.
 
 pub(super) mod changes;
 pub(super) mod commands;

@@ -41,6 +41,7 @@ impl Expiry {
     }
 
     pub(crate) fn start(&mut self, env: &mut Env, consent: &mut Consent) {
+        // An expired setting is switched off for this process. If it was off already, the next one may use it again.
         if self.has_expired && !std::mem::take(&mut consent.rollback) {
             self.has_expired = false;
             let key = Bytes::from_static(EXPIRED_KEY);

@@ -322,7 +322,12 @@ impl Fencing {
         let (standing, is_confirmed) = (topology.standing(), env.conditions().confirmed);
         let is_voter = standing == Some(Standing::Voter);
         let is_established = is_confirmed && !by.suggests_copy;
-        // The address may have passed to a node of a twin cluster or of a restored copy.
+        // The address may have passed to a node of a restored copy, or of a *twin*: a cluster that was bootstrapped
+        // from the same configuration. So these rejections are only logged:
+        // - A duplicate ID, if this node is established and reaches a majority.
+        // - A running predecessor other than the one that this node wants to replace.
+        // - Any other conflict of name and ID, if the seeds name only other addresses or this node is a confirmed
+        //   voter.
         let is_doubtful = match (rejection.code, standing) {
             (RejectionCode::DuplicateId, _) => is_established && by.is_outvoted,
             (RejectionCode::NameLives, Some(Standing::Claimant(_))) => {
@@ -342,6 +347,7 @@ impl Fencing {
             );
             env.refuse(&source, &why);
         } else if code == RejectionCode::DuplicateId && !is_established {
+            // This process may be the copy, so it stops without waiting for a majority.
             env.stop(ControlEffect::Stop(sentence));
         } else if code == RejectionCode::NameLives && !is_voter {
             return Some(sentence);

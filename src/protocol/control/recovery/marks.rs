@@ -112,7 +112,8 @@ impl Marks {
         number: CommitNumber,
     ) -> bool {
         let known = self.of(id);
-        // A mark never falls, or a rolled-back process could erase the evidence against it.
+        // A mark never falls, or a rolled-back process could erase the evidence against it. At an equal number it moves
+        // to the new process, because `has_kept_running` compares the stored boot.
         let newer = number > known.number || (number == known.number && known.boot != boot.0);
         let room = self.of.len() < MARKS_MAX || self.of.contains_key(&id);
         if newer && room && number > CommitNumber(0) {

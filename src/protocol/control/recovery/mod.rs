@@ -1,4 +1,9 @@
 //! Recovery from a lost, rolled-back or copied data directory.
+//!
+//! Such a directory gets a new node ID, and is a *claimant* until a majority admits it in place of its *predecessor*.
+//! That ID is then *fenced*: all members refuse it for good. A process is *confirmed* once its peers have found no
+//! rollback. A *boot* is a random number that identifies one process, and the *generation* counts a directory's starts.
+//! A *quarantined* engine stays on disk, but is not used.
 
 pub(super) mod consent;
 pub(super) mod fencing;

@@ -204,6 +204,7 @@ pub fn recovered_entries(old: &Entries, current: &Entries, node: &Recovered) -> 
     // The old entries also have the node's vote, and what it remembers of its peers' commits.
     let source = if knows_cluster(old) { old } else { current };
     let mut kept = source.to_vec();
+    // `forget` stores another ID. The consent must not count as expired, because the recovery still needs it.
     kept.retain(|(key, _)| key != NEW_ID_KEY && key != EXPIRED_KEY);
     let member = |entries| StoredCluster::read(entries, None)?.ids.get(node.name).copied();
     let before = member(current).or_else(|| member(old)).unwrap_or(node.waiting);
@@ -221,6 +222,7 @@ pub fn has_consent_expired(entries: &Entries) -> bool {
 /// Whether `recovery.accept_rollback` may have been left on, and so must not accept a new loss.
 /// `entries` are those that are readable, and `was_set` says that the last start had the setting too.
 pub fn is_consent_stale(entries: &Entries, was_set: bool) -> bool {
+    // Unreadable entries cannot show whether the setting had expired, so one that was already on counts as stale.
     let is_readable = knows_cluster(entries) || has(entries, NEW_ID_KEY);
     has_consent_expired(entries) || (was_set && !is_readable)
 }

@@ -141,7 +141,8 @@ impl RollbackDetector {
     ) -> bool {
         // If only the file GENERATION is old, the stored generations say nothing about this start.
         let earlier = self.marks.last_confirmed().filter(|it| *it < env.identity.generation);
-        // A mark of a process that this disk never had does not tell at which start the loss happened.
+        // A mark of a process that this disk never had does not tell at which start the loss happened. It counts as
+        // late if the disk has served without this witness's answer.
         let was_skipped = self.witnesses.as_ref().is_some_and(|it| it.was_skipped(from));
         env.conditions().confirmed
             || earlier.is_some_and(|it| it >= found || (it < mark.generation && was_skipped))

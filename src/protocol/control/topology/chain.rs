@@ -110,6 +110,8 @@ impl Chain {
 
     /// Whether a version can be taken, and as what.
     pub(super) fn judge(&self, version: &Placement) -> Result<Taken, NotTaken> {
+        // A version that a peer reports as its oldest needs neither its parent nor room here, because all versions
+        // before it have retired.
         match self.check_successor(version) {
             Ok(()) | Err(NotTaken::Orphan(_) | NotTaken::TooMany)
                 if self.told_oldest == Some(version.tag) =>

@@ -25,6 +25,8 @@
 //! *Durability.* A version is durable before workers or peers hear of it, trackers before they are
 //! sent, and a retirement before workers stop writing to the retired version. Other members' trackers
 //! are not stored. Until they arrive again, a restarted node only underestimates the progress.
+//!
+//! A *tag* names a version by its number and hash, and a version's *place* is its index among the live ones.
 
 mod chain;
 

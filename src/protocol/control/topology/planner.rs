@@ -127,7 +127,7 @@ impl Planner {
     /// membership log records them.
     pub(crate) fn apply_removal(&mut self, env: &mut Env, newest: &Placement, version: Placement) {
         if version.replicas < newest.replicas {
-            // Another change was agreed to at the same time.
+            // Such a removal is normally refused. This one raced with another change, or was blocking a replacement.
             let Placement { replicas, wanted, .. } = version;
             let sentence = format!(
                 "too few members remain for N = {wanted}: each partition has {replicas} replicas \

@@ -150,6 +150,8 @@ pub(crate) fn why_not_in_ring(env: &Env, peers: &Peers, topology: &Topology) -> 
                  change"
         ));
     }
+    // A joining node is ready once all members write to its version. After a restart their trackers are unknown, but
+    // its own `sync` proves it too.
     let synced = ring.chain.reached(ring.own.sync).unwrap_or(0);
     if place <= ring.all_acked(member_ids).max(synced) {
         return None;

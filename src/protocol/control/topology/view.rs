@@ -78,6 +78,7 @@ impl ViewPublisher {
         let (reads, acked) =
             (live[ring.reads(member_ids)].tag, Some(live[ring.all_acked(member_ids)].tag));
         let gc_pause = cluster.absences.gc_pause(local.gc_pause_ms);
+        // Fenced IDs are only ever added, so their count shows a change.
         let is_current = |view: &View| {
             view.fenced.len() == cluster.fenced.len()
                 && *view.gc_pause() == gc_pause

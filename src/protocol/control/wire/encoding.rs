@@ -41,6 +41,7 @@ pub(crate) fn encode_list<T>(items: &[T], out: &mut Vec<u8>, encode: impl Fn(&T,
     }
 }
 
+/// `each` is the fewest bytes that an item takes, so that a short input cannot claim a long list.
 pub(crate) fn decode_list<T>(
     r: &mut Reader,
     each: usize,

@@ -14,6 +14,7 @@ const REJOIN_BITS: u32 = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct GossipId {
     pub(crate) id: NodeId,
+    /// Rises with each start and each rejoin, so that the new identity wins over one that was declared dead.
     pub(crate) epoch: u64,
     pub(crate) boot: Boot,
     pub(crate) addr: SocketAddr,

@@ -109,6 +109,8 @@ impl<'a> Table<'a> {
             }
         }
         loop {
+            // `missing` counts the places that zones below their base still need. Those are kept free, if need be by
+            // dropping a replica from a zone above its base.
             let covered = |&zone: &usize| self.count(partition, zone).min(self.base[zone]);
             let covered: usize = zones_of(self).iter().map(|zone| usize::from(covered(zone))).sum();
             let missing = self.base_sum - covered;

@@ -155,6 +155,7 @@ impl Placement {
     ) -> Result<Self, PlanRefused> {
         let members = self.next_members(change)?;
         let wanted = change.replicas.unwrap_or(self.wanted);
+        // The first version does not enforce this limit, so a ring that already wants more may keep its N.
         if !(1..=REPLICAS_MAX.max(self.wanted)).contains(&wanted) {
             return Err(PlanRefused::ReplicasOutside(wanted));
         }
@@ -185,6 +186,7 @@ impl Placement {
 
     /// The members after a change, sorted by name.
     fn next_members(&self, change: &Change) -> Result<Vec<Member>, PlanRefused> {
+        // One node may get both a weight and a zone, so those two lists are checked separately.
         let joins = change.joins.iter().map(|member| &member.name);
         once(joins.chain(&change.leaves).chain(change.reweighed.iter().map(|(name, _)| name)))?;
         let rezoned = change.rezoned.iter().map(|(name, _)| name);

@@ -79,6 +79,7 @@ impl Placement {
     #[must_use]
     pub fn replicas(&self, partition: Partition) -> &[u16] {
         let replicas = usize::from(self.replicas);
+        // A register partition has the replicas of its ordinary partition.
         let start = usize::from(partition.ordinary().0) * replicas;
         &self.table[start..start + replicas]
     }

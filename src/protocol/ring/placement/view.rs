@@ -57,7 +57,7 @@ pub struct View {
     pub ids: BTreeMap<NodeName, NodeId>,
     /// Whether this node ID replaces an earlier one of the same name.
     pub is_replacement: bool,
-    /// Whether this directory may still hold data from an earlier node ID.
+    /// Whether this directory may still hold data from an earlier node ID, including values that were deleted since.
     pub has_past: bool,
     /// Node IDs that were replaced or removed: nothing that they say counts any more.
     pub fenced: Arc<BTreeSet<NodeId>>,
@@ -67,7 +67,7 @@ pub struct View {
     live: Vec<Version>,
     /// The place of the version that reads ask.
     reads: usize,
-    /// Members that were removed by force: no node ID of theirs is waited for.
+    /// Names that the membership log has removed, for any reason. Nothing waits for them.
     removed: Arc<SmallSet<NodeName>>,
     names: SmallMap<NodeId, NodeName>,
     feature_level: FeatureLevel,
@@ -310,7 +310,7 @@ impl View {
         Self { fenced: Arc::new(fenced.into_iter().collect()), ..self }
     }
 
-    /// The same, with these members removed by force: their node IDs are fenced for good.
+    /// The same view with these names removed from the cluster.
     #[must_use]
     pub fn removing(self, removed: impl IntoIterator<Item = NodeName>) -> Self {
         Self { removed: Arc::new(removed.into_iter().collect()), ..self }
@@ -425,7 +425,7 @@ impl View {
         members.map(|member| &member.name).insert_all()
     }
 
-    /// Whether a member was removed by force, and no new node ID has taken its place.
+    /// Whether a member was removed from the cluster, and no new node ID has taken its place.
     #[must_use]
     pub fn is_removed(&self, name: &NodeName) -> bool {
         self.removed.contains(name) && !self.ids.contains_key(name)

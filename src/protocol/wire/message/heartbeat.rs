@@ -30,7 +30,8 @@ pub struct Pong {
 pub struct Gossip {
     /// A counter that rises while any member has clients.
     pub activity: u64,
-    /// A counter that rises with each announcement that registers are in use.
+    /// A counter that rises with each announcement that registers are in use. Every member must learn that too, so that
+    /// it takes over its partitions before their first request.
     pub(crate) announcements: u64,
     pub reports: Vec<Report>,
 }

@@ -1,4 +1,4 @@
-//! Every message between nodes.
+//! The messages between workers, and the packets that carry them and those of the control core.
 //!
 //! ```text
 //!  coordinator                    replica                  fallback
@@ -23,6 +23,10 @@
 //! was formed from (see [`crate::model::rounds`]). The envelope carries a format version,
 //! the sender's placement, its highest synced commit number and a trace context; a node that
 //! cannot read an envelope drops it and counts it.
+//!
+//! A *sealed* record is its canonical bytes with a checksum. A *digest* is a record with a fingerprint in place of each
+//! value. A *dot* identifies one write. A *lane* is a group of partitions that one worker owns. A *tag* is the byte
+//! that selects a message or variant, except that a `PlacementTag` names a placement version.
 
 mod fields;
 mod heartbeat;
@@ -220,7 +224,7 @@ pub struct ForwardRequest {
     pub session: u64,
     /// Distinct within the session.
     pub sequence: u64,
-    /// On the receiver's monotonic clock: not begun after this.
+    /// When the sender stops waiting, on the receiver's monotonic clock. The write does not start after this.
     pub deadline: Mono,
     /// The key.
     pub key: Key,
@@ -234,7 +238,7 @@ pub struct ForwardRequest {
     pub min_zones: MinZones,
     /// The receiver refuses the write if the key's record is larger.
     pub allowance: Allowance,
-    /// Whether another replica may have begun it: R replicas are asked for what that has written.
+    /// Whether another replica may have started it. The receiver then reads R replicas first, to find that attempt.
     pub again: bool,
     /// On the same clock: from when the sender may have retried it elsewhere.
     pub start_by: Option<Mono>,

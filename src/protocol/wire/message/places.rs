@@ -1,4 +1,7 @@
 //! The encodings of claims and places.
+//!
+//! A *place* is a reservation in the queue of a register, which keeps a connection's commands in order across keys. A
+//! *claim* asks the proposer for one.
 
 use coterie_base::{NodeId, Partition};
 

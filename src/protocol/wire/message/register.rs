@@ -8,6 +8,10 @@
 //!      │                     │ Ask{Accept} ─────────────────▶│
 //!      │◀───────────── Reply │◀──────────────────────── Vote │
 //! ```
+//!
+//! Registers use `CASPaxos`. A *ballot* numbers one proposer's term in a partition, and a replica's *promise* refuses
+//! lower ones. A *stamp* adds a sequence number to a ballot. The *journal* is the record that holds a partition's
+//! committed transaction. `places` explains claims and places.
 
 use coterie_base::{Mono, NodeId, RoundNumber, Stamp};
 
@@ -46,7 +50,8 @@ const RELEASE: u8 = 24;
 const PUBLISHED: u8 = 25;
 /// This precedes the operation of a request that fills a place, and is no operation's tag.
 const PLACE: u8 = 16;
-/// The same for a request of a restore, which has no place.
+/// The same for a request of a restore, which has no place. It runs although the restore has closed its registers to
+/// other requests.
 const RESTORE: u8 = 17;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,6 +95,7 @@ pub struct Forward {
 }
 
 /// A replica's promise and its only live placement version, as they were after a read had arrived there.
+/// It can count as that replica's vote for the forwarded read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Confirmation {
     pub(crate) promise: Ballot,
@@ -168,6 +174,7 @@ const DISKS: [DiskCondition; 3] = [DiskCondition::Good, DiskCondition::Full, Dis
 /// A forward's `may_relay` and `min_zones`.
 const MODES: [(bool, MinZones); 4] =
     [(false, MinZones::One), (true, MinZones::One), (false, MinZones::Two), (true, MinZones::Two)];
+/// Two refusals are missing. `Oversized` has its own tag, and `ZoneShortage::Layout` arises only on the client's node.
 const ERRORS: [RegisterError; 18] = [
     RegisterError::Unknown,
     RegisterError::NotAnInteger,
@@ -481,6 +488,7 @@ fn decode_forward(
         tag => (None, false, tag),
     };
     let operation = decode_operation(&key, tag, r)?;
+    // A place is in the queue of one register, so it cannot take an operation on several.
     if place.is_some() && operation.needs_turn() {
         return Err(DecodeError::Malformed("place"));
     }

@@ -5,6 +5,9 @@
 //!   driver ── Ask{members} ─────────▶ relay ── Request ──▶ each member
 //!   driver ◀─ Confirmed{members} ──── relay ◀─ Confirm ─── each member
 //! ```
+//!
+//! The *driver* is the replica that runs the round. A round removes a *cut*, a list of records. These members remove
+//! nothing, so they get only its hash, the `CutId`. `round` shows the steps.
 
 use coterie_base::{LANES, NodeId, Partition, RoundNumber};
 
@@ -46,7 +49,8 @@ pub struct GcRequest {
     pub driver: NodeId,
     /// The driver's newest placement version.
     pub placement: PlacementTag,
-    /// Whether other members have confirmed that the driver's disk was not rolled back.
+    /// Whether other members have confirmed that the driver's disk was not rolled back. If not, a member without GC
+    /// state ignores the request, because it could learn an outdated state from it.
     pub is_trusted: bool,
     pub partition: Partition,
     pub number: RoundNumber,

@@ -1,4 +1,5 @@
-//! The messages of a round of collection: see [`crate::model::rounds`].
+//! The messages of a tombstone GC round: see [`crate::model::rounds`]. A round removes a *cut*, a list of records that
+//! are *ripe*: dead, or with too many stale version vector entries.
 //!
 //! ```text
 //!  driver (a replica)           every replica    every member
@@ -32,7 +33,7 @@ use crate::model::rounds::{CUT_ENTRIES_MAX, Cut, CutId, Missed};
 /// What members say to each other of a round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RoundMessage {
-    /// Which of these do you hold durably, and hold for ripe?
+    /// Asks which of these records the replica holds durably and finds ripe.
     Survey { number: RoundNumber, cut: Cut },
     /// The answer, record by record. To an Open, too, if a replica does not hold all of the cut any more: the
     /// number is spent.
@@ -58,7 +59,7 @@ pub enum RoundMessage {
     Closed(RoundNumber),
     /// It has been applied everywhere.
     Over(RoundNumber),
-    /// What you sent is of the past: where I am.
+    /// Refuses something from an outdated round, and gives the sender's own state.
     Behind(Reached),
     /// To whoever drives, from a replica that has opened this round and waits for copies of others to be as new: the
     /// next round brings them there, if nobody ends this one.

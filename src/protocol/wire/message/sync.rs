@@ -14,6 +14,9 @@
 //!
 //! Who answers keeps nothing between two questions: whoever asks carries the state, and may stop
 //! at any point. Everything that can be long comes in pages.
+//!
+//! A *fold* is one number over the Merkle roots of all partitions of a lane that both replicas hold, so one comparison
+//! covers a lane that is in sync.
 
 use bytes::Bytes;
 use coterie_base::{Key, Partition, RecordHash, RoundNumber};

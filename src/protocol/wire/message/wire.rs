@@ -524,6 +524,7 @@ fn decode_put(r: &mut Reader) -> Result<Put, DecodeError> {
         // The request has it, on the receiver's clock.
         start_by: None,
     };
+    // Encoding the flags again rejects unknown bits, and `KEEPS_TTL` together with `DROPS_TTL`.
     if put_flags(&put) == flags { Ok(put) } else { Err(DecodeError::Malformed("write options")) }
 }
 
@@ -582,7 +583,8 @@ const REASONS: [Reason; 14] = [
 /// Only a write with [`QuorumKind::Replicas`] gets `sloppy_would_work`, so its sender can read that.
 fn encode_failure(failure: &Failure, out: &mut impl Write) {
     let code = REASONS.iter().position(|reason| *reason == failure.reason);
-    // Any other context error is found before a request is forwarded.
+    // Every reason without a code is sent as `ContextError::Ahead`, but none should get here. Other context errors are
+    // found before a request is forwarded, and `OutOfTime` travels as `ForwardAnswer::TooLate`.
     out.varint(code.unwrap_or(3) as u64);
     out.put_u32_le(failure.needed);
     encode_names(&failure.reached, out);
