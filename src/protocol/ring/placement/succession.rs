@@ -155,7 +155,7 @@ impl Placement {
     ) -> Result<Self, PlanRefused> {
         let members = self.next_members(change)?;
         let wanted = change.replicas.unwrap_or(self.wanted);
-        // The first version does not enforce this limit, so a ring that already wants more may keep its N.
+        // `bootstrap` and `decode` do not enforce this limit, so a ring that already wants more may keep its N.
         if !(1..=REPLICAS_MAX.max(self.wanted)).contains(&wanted) {
             return Err(PlanRefused::ReplicasOutside(wanted));
         }
