@@ -2,6 +2,11 @@
 //!
 //! A component hands one of these values to a service. The service returns it to the dispatcher,
 //! which calls the component. Services therefore never call components.
+//!
+//! In these values, `op` identifies a request, and `ask` numbers a node that the request has asked. Tombstone GC
+//! removes a *cut*, a list of records, in each numbered *round*. A *ghost* is a write that such a record had
+//! superseded. A replica is *late* if it has missed a round. It must then drop its ghosts, or *quarantine* the records
+//! that may be ghosts.
 
 mod anti_entropy;
 mod gc;

@@ -6,7 +6,6 @@
 //! Each version has two tallies: who *stores* the record, and who *counts* toward W. Both count distinct nodes in
 //! distinct slots. Only a sloppy write counts a hint, and not while its replica is still awaited. Every stored copy
 //! counts toward `min_zones`.
-//! tallies count distinct nodes in distinct slots. Every stored copy counts toward `min_zones`.
 
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
@@ -266,6 +265,7 @@ impl Acks {
 
     fn shared_zone(&self, place: usize, states: &[AskState], env: &Env) -> Option<&str> {
         let counts = |ask: &&Ask| ask.versions.contains(place) && states.contains(&ask.state);
+        // A hint moves to its target when it is delivered, so the loss of either node's zone can destroy it.
         fatal_zone(self.asks.iter().filter(counts).map(|ask| {
             let holder = zones::of_node(&self.route, place, ask.node);
             if !ask.hint || env.has(SeededDefect::HintStaysInZone) {

@@ -82,6 +82,8 @@ impl Findings {
             .map_or(DotKind::Plain, |it| DotKind::After(it.applied.dot));
         let local = self.outlined.as_ref().unwrap_or(local.seen());
         let applied = write.apply(local, &base, digest.as_ref(), kind, route, self.check, cx)?;
+        // The write has a second dot although a peer may store its offer. Both can then surface, as after a client's
+        // retry, so it is reported.
         if offer.is_some_and(SentOffer::may_be_stored)
             && !applied.replaced
             && !base.seen().covers(applied.dot)

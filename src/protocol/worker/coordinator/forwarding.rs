@@ -471,6 +471,8 @@ impl Forwarder {
         let (partition, now) = (forwarded.partition, cx.env.now.mono);
         let deadline = forwarded_deadline(forwarded.write.deadline, now);
         let silence = now.micros_since(cx.rpc.peers.last_heard(to));
+        // A node has shown that it is alive if it has just issued a session for this write. While other writes are in
+        // flight, a very recent message shows it too, so that a busy sender does not pay a round trip for each write.
         let is_answering =
             forwarded.answered == Some(to) || (is_busy && silence < cx.env.config.tuning.hedge_min);
         forwarded.was_late |= forwarded.is_large() && cx.rpc.peers.is_busy(to, &cx.env);
@@ -538,6 +540,7 @@ impl Forwarder {
     fn coordinate_here(&mut self, op: OpId, coordinator: &mut Coordinator, cx: &mut Context) {
         let Some(forwarded) = self.writes.get(&op) else { return };
         let (now, is_backlogged) = (cx.env.now.mono, coordinator.is_backlogged(cx));
+        // A new read is assumed to wait as long as the oldest unanswered one.
         let is_hung = cx.store.longest_read_wait(&cx.env)
             > forwarded.write.deadline.micros_since(now)
             && !other_replicas(forwarded.partition, cx).is_empty();
@@ -669,6 +672,7 @@ fn better_coordinators(
         return vec![];
     }
     let mut live = other_replicas(partition, cx);
+    // With no replica reachable, the first live fallback coordinates, unless that is this node.
     if live.is_empty() && route.own.is_none() {
         let fallbacks = cx.rpc.peers.live_fallbacks(&route, route.view.reads_place());
         live.extend(fallbacks.first().filter(|&&node| node != route.view.me));
@@ -682,7 +686,8 @@ fn other_replicas(partition: Partition, cx: &mut Context) -> Vec<NodeId> {
     cx.rpc.peers.order(route.replicas(), None, Prefer::OwnZone(&route)).into_vec()
 }
 
-/// Whether this node can coordinate a forwarded write. If not, the sender tries another node.
+/// Whether this node can coordinate a forwarded write. If not, the sender tries another node. Stalled reads or a copy
+/// that is being rebuilt are reasons to refuse only if another replica is reachable.
 fn can_coordinate(
     partition: Partition,
     write: &ClientWrite,

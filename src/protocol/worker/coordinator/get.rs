@@ -65,6 +65,7 @@ impl GetRequest {
         cx.rpc.peers.on_read();
         let mut read = QuorumRead::new(op, route, key, needed, quorum, trace, cx);
         read.limit(origin.allowance());
+        // A peer otherwise compares a large record by its outline, which would not reveal a corrupt value.
         if consistency == Consistency::All {
             read.verify_values();
         }

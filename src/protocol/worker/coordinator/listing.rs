@@ -140,6 +140,8 @@ impl Running {
     /// After the first answer of a node, asks its workers that have the rest of this worker's lanes.
     fn ask_other_workers(&mut self, node: NodeId, lane: Partition, workers: u8, cx: &mut Context) {
         let own_workers = cx.env.config.workers;
+        // The first question names this worker's lowest lane, which is below the number of workers. A higher lane marks
+        // the answer to one of the questions below, which must not cause more.
         if usize::from(lane.lane()) >= own_workers {
             return;
         }

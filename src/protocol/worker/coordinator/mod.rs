@@ -8,6 +8,16 @@
 //!                                         ├─ List: the first names of a range, from every node
 //!                                         └─ Probe: the partitions that a prefix scan can skip
 //! ```
+//!
+//! A *default* request is neither sloppy nor strict. A *fallback* is a member that stores a hint for a replica. A *dot*
+//! is the unique ID of a write, and a *digest* is a record with fingerprints in place of its values. An *outline* is
+//! the same for a large stored record, and is read without loading them. An *offer* sends a write together with its
+//! read. A request's *allowance* is the size of the largest record that its caller has reserved memory for.
+//!
+//! A restarted node is *confirmed* once its peers have found that it lost no writes. During a ring change, several
+//! placement versions are *live*, and a *place* is an index among them. Tombstone GC runs in numbered *rounds*. A
+//! request carries the lowest round of the copies that it has read, so that replicas can refuse values that were
+//! collected since.
 
 mod acks;
 mod candidates;

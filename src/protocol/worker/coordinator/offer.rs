@@ -114,6 +114,7 @@ impl OpenOffer {
     }
 
     pub fn on_refusal(&mut self, theirs: Digest, cx: &Context) {
+        // A refusal is final, so after one from each peer the offer is known to be stored nowhere.
         self.sent.refusals += 1 + usize::from(cx.env.has(SeededDefect::FirstRefusalDecides));
         let merged = self.digest.as_ref().map(|old| old.merge(&theirs));
         self.digest = Some(Box::new(merged.unwrap_or(theirs)));

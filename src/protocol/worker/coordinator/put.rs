@@ -128,6 +128,8 @@ impl PutRequest {
             (op, RequestTimer::start(op, u64::MAX, self.deadline(), &mut cx.env));
         let mut known = Known::default();
         match &mut self.stage {
+            // A peer may store the offer, so the write must remember it. Any other write discards what it has read, and
+            // with that the round of those copies.
             PutStage::Loading(Next::Apply(findings)) if findings.known.offer.is_some() => {
                 known = mem::take(&mut findings.known);
             }

@@ -208,6 +208,8 @@ impl QuorumRead {
     }
 
     pub fn progress(&self) -> ReadProgress {
+        // A pending recheck keeps the read waiting only if enough replicas have answered for a confirmation to complete
+        // the quorum.
         if self.tally.count(|_| None) >= self.needed
             || (self.counting == Counting::Replicas && self.has_all_replicas())
         {
@@ -413,6 +415,9 @@ impl QuorumRead {
     fn send(&mut self, ask: usize, cx: &mut Context) {
         let who = self.candidates[ask];
         let (key, hint_for) = (self.key.clone(), self.hint_for(who));
+        // A peer leaves out the values whose dots are listed. Unless it is asked for a digest, an empty list also makes
+        // it load and verify a large value. A value that was freed here after its expiry cannot be filled in, so it is
+        // not listed.
         let known = self.known.as_ref().map(|Decoded { record: local, hash }| {
             let reusable =
                 if self.as_digest || self.verifies_values { &[] } else { local.siblings() };
@@ -530,6 +535,7 @@ impl QuorumRead {
 
     /// A peer's record exceeds the allowance that it was given.
     pub fn on_oversized(&mut self, ask: usize, size: Oversized) {
+        // If the record fits the request's own allowance, the peer has only hit the lower limit for second copies.
         let fits = self.allowance.is_some_and(|it| it.check(size.bytes()).is_ok());
         self.answers[ask] = if ask > 0 && fits { Answer::HeldBack } else { Answer::Failed };
     }

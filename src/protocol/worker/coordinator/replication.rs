@@ -100,6 +100,7 @@ impl Replication {
                 Some(node) if cx.rpc.peers.should_send(node) => {
                     let ask = this.acks.add(at, node, false, target.versions);
                     this.send(ask, cx);
+                    // The replica was silent before the write began, so its hint is stored and counts without a wait.
                     if !cx.rpc.peers.should_ask(node) {
                         this.acks[ask].overdue = true;
                         this.schedule_resend(ask, &mut cx.env);
@@ -514,7 +515,8 @@ impl Replication {
         }
         let versions = route.view.versions_of(&route.view.name);
         let ask = self.acks.add(target, me, true, versions.and(route.targets[target].versions));
-        // A hint for this node itself would go to the store that just refused the record.
+        // A hint for this node itself would go to the store that just refused the record. A leaving node stores no new
+        // hints, because it must deliver all of them before it goes.
         let is_leaving = route.view.newest().my_member().is_none();
         if route.own_target == Some(target) || is_leaving {
             self.acks[ask].state = AskState::Failed;

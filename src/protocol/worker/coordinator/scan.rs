@@ -60,7 +60,8 @@ pub struct PageScan {
     unconfirmed: Vec<NodeId>,
     /// Whether the local copy has been asked although it does not count toward R.
     is_last_resort: bool,
-    /// Set once a replica has declined a bounded page. Asking another could hide the record that is too large.
+    /// Set once a replica has declined the page, because a record exceeds the size that the request allows. Asking
+    /// another replica could hide that record.
     declined: Option<Oversized>,
 }
 
@@ -129,6 +130,7 @@ impl PageScan {
         if let Some(size) = self.declined {
             return self.decline(size, &mut cx.env);
         }
+        // A last-resort page must not complete the quorum. Such a scan ends in `give_up`, which marks it as incomplete.
         while self.counted() >= self.needed && !self.is_last_resort {
             match self.merge(&cx.env) {
                 Ok(page) if self.query.partial => return self.reply(Ok(page), &mut cx.env),
@@ -154,6 +156,7 @@ impl PageScan {
     }
 
     fn add_page(&mut self, page: ReplicaPage, is_confirmed: bool, env: &Env) {
+        // `replication.sloppy` applies only to ordinary keys, so it never makes an unconfirmed copy of registers count.
         let is_sloppy = env.sloppy && !self.route.partition.holds_registers();
         let takes_any =
             self.query.partial || self.query.consistency == Consistency::One || is_sloppy;
@@ -298,6 +301,8 @@ impl PageScan {
             }
         };
         let mut page = merge_pages(self.route.partition, &self.pages, direction, end, note)?;
+        // Peers have sent fingerprints in place of large values. Write history must recognise those, or other siblings
+        // would be visible than with the values.
         if self.query.filter.omit_values_above.is_some() {
             for (_, record) in &mut page.entries {
                 record.resolve_stand_ins();
@@ -403,6 +408,8 @@ impl PageScan {
 
     fn reply(&self, result: Result<MergedPage, Failure>, env: &mut Env) -> Status {
         self.timer.cancel(env);
+        // The caller uses the agreement to decide whether a page of registers shows one instant. Pages of ordinary keys
+        // make no such promise.
         let is_divergent = self.is_divergent && self.route.partition.holds_registers();
         let agreement = if is_divergent { Agreement::Divergent } else { Agreement::Unanimous };
         env.emit(WorkerEffect::ScanReply(self.ticket, result.map(|page| (page, agreement))));

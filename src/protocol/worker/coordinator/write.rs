@@ -178,6 +178,8 @@ impl ClientWrite {
         } else {
             base.write_with_history(self.put.context.as_deref(), checked, sibling)
         };
+        // With sloppy quorums, a write can miss an earlier one. *Cutoffs* are timestamps by which reads then hide that
+        // sibling: see `model::record::cutoff`.
         if !cx.env.has(SeededDefect::SloppyDeleteLoses) {
             let heritage = self.put.context.as_ref().and_then(|it| it.heritage_beyond(base));
             let yields = self.put.yields && !cx.env.has(SeededDefect::BulkWriteCompetes);
@@ -214,6 +216,7 @@ impl ClientWrite {
             }
         }
         let Some(ttl_ms) = ttl_ms else { return Ok(expiry) };
+        // A write at ONE must work without a majority, so it accepts a time that no majority has confirmed.
         let waives_quorum = self.consistency == Consistency::One && route.slots.len() > 1;
         if !waives_quorum && env.refuses_ttls(route) {
             return Err(Reason::NotConfirmed);

@@ -83,6 +83,7 @@ impl Worker {
                 }
                 self.on_session(from, partition, session);
             }
+            // The sessions for ordinary writes are closed with the same message. Its partition tells the two apart.
             PeerMessage::Register(RegisterMessage::SessionClosed)
                 if !partition.holds_registers() =>
             {

@@ -3,6 +3,11 @@
 //! One step reads the cluster time, runs the input unless the clock gate holds it, runs the inputs that the gate
 //! releases, and fires the timers that are due. After each input or timer, the worker delivers all signals and starts
 //! all queued tasks.
+//!
+//! A *signal* is an event from one component to another, and a *task* is work on one record, which waits until the
+//! record is in memory. The *view* holds the members and the live placement versions. The *cluster time* is the wall
+//! clock as the members have agreed on it. An *outline* is a large record without its values. A *lane* is a fixed group
+//! of partitions that one worker owns.
 
 mod clock_gate;
 mod messages;
@@ -99,6 +104,7 @@ impl Worker {
             self.anti_entropy.on_foreground(&self.cx);
         }
         self.cx.rpc.peers.note_start(now.mono);
+        // A late timer shows that this node is short of CPU, which must not be mistaken for the distance of its peers.
         if let Some(due) = self.cx.env.timers.next().filter(|due| *due < now.mono) {
             self.cx.rpc.peers.own_delay.on_timer(due, now.mono);
         }
@@ -125,6 +131,7 @@ impl Worker {
         let view_epoch = self.cx.env.view_epoch();
         self.on_input(input);
         self.settle();
+        // The cluster time comes with the view, so the rest of the step must use the new one.
         if self.cx.env.view_epoch() != view_epoch {
             self.read_clock(now);
         }
@@ -215,6 +222,7 @@ impl Worker {
             WorkerInput::Release(place) => Registers::on_release(place, cx),
             WorkerInput::Published(publication) => self.registers.on_published(*publication, cx),
             WorkerInput::Ran(id, job) => self.registers.on_ran(id, *job, cx),
+            // The old connection may have lost writes, and the peer may have restarted.
             WorkerInput::Connected(node) => {
                 self.registers.on_connected(node);
                 self.anti_entropy.catch_up.on_connected(&cx.env);
@@ -232,6 +240,7 @@ impl Worker {
             }
             WorkerInput::DiskFull(is_full) => cx.store.is_full = is_full,
             WorkerInput::DiskLow(is_low) => {
+                // Rescans put off building the name index while the disk is low on space.
                 if std::mem::replace(&mut cx.store.is_low, is_low) && !is_low {
                     self.trees.complete_index(cx);
                 }
@@ -476,6 +485,7 @@ impl Worker {
             Signal::RootWanted(asked) => {
                 self.registers.on_root(&asked, trees.root_at_rest(asked.partition, cx), cx);
             }
+            // A proposer may have relied on the wrong Merkle root, so it discards its votes as it does after a loss.
             Signal::TreeCorrected(partition) => self.registers.on_replica_loss(partition, cx),
             Signal::Scrubbed(partition) => self.gc.on_scrubbed(partition, &mut cx.env),
             Signal::TimedOut(node) => self.count_timeout(node),

@@ -32,6 +32,7 @@ impl Worker {
             },
             task => task,
         };
+        // An outline has only fingerprints of the values, so it suffices only if the new record keeps none of them.
         let needs_values = match &task {
             Task::Merge(incoming, _) => !merge::replaces(id, &outline, incoming, &self.cx),
             Task::Cut(_) => !tombstone_gc::leaves_nothing(&outline.shape, &self.cx.env),

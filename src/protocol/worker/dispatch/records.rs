@@ -103,6 +103,8 @@ impl Worker {
         if let Some(outline) = stored.as_ref().and_then(|stored| id.outline(stored))
             && let Some(first) = tasks.next()
         {
+            // An outline serves one task. The others start again, because they may need the values or the first's
+            // result.
             self.run_on_outline(id, outline, first);
             return tasks.for_each(|task| self.start_task(id, task));
         }
@@ -282,6 +284,8 @@ impl Worker {
         }
     }
 
+    /// Resumes a waiter. Most waiters report the record as stored to someone who relies on it, so `losses` notes that:
+    /// if a lost record is damaged again afterwards, that is a new loss. The excluded waiters acknowledge no write.
     fn notify(&mut self, waiter: Waiter, id: Option<&RecordId>, durable: bool) {
         let cx = &mut self.cx;
         if durable

@@ -55,6 +55,9 @@ impl Worker {
 
     fn start_stage(&mut self, stage: usize) {
         let Some((prefix, _)) = STAGES.get(stage) else {
+            // The disk holds data from an earlier node ID, so it may have been rolled back. A read can store a
+            // register's state again under a higher stamp (a *restamp*), which would let an old state win over a newer
+            // write.
             if self.first_view.as_ref().is_some_and(|view| view.has_past) {
                 self.rebuild.restamps = Restamps::new(&self.cx);
             }

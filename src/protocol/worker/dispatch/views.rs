@@ -48,6 +48,8 @@ impl Worker {
             if cx.env.has(SeededDefect::RebuildSurvivesView) {
                 return rebuild.partitions.start_all(anti_entropy, trees, cx);
             }
+            // Rebuilds start over, because a record may have moved from a replica that they have yet to merge to one
+            // that they have merged already.
             rebuild.partitions.restart_all(anti_entropy, trees, cx);
         }
     }

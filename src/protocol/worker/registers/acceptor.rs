@@ -65,6 +65,8 @@ impl Acceptor {
         }
         let is_own = cx.env.view().is_some_and(|view| view.me == sender.from);
         let is_accept = matches!(asked.question, Question::Accept { .. });
+        // The proposer's own Accept is exempt: its abstention would end the term, and it has checked its backlog before
+        // it admitted the write.
         if is_accept && !is_own && cx.store.is_backlogged(&cx.env) {
             return vote(&asked, Vote::Abstained, disks, cx);
         }
@@ -142,6 +144,7 @@ impl Acceptor {
         }
         let mut grant = std::mem::take(&mut asked.grant);
         grant.round = grant.round.min(cx.gc.own_round(id.partition));
+        // The time lets the proposer notice that its clock is behind before it sets a TTL, or acknowledges one.
         if grant.time.is_some() || matches!(asked.question, Question::Prepare) {
             grant.time = cx.env.time_for_peer();
         }
@@ -299,6 +302,8 @@ pub fn listing_vote(asked: &Asked, page: Result<Page, ReadFailed>, cx: &Context)
     }
 }
 
+/// What the proposer's own listing may assume about a register. `None` for one with a TTL, because only a load judges
+/// expiry.
 fn local_copy(partition: Partition, key: &RegisterKey, stored: Bytes) -> Option<LocalCopy> {
     let record = RecordId::own(partition, key.stored()).open(stored).ok()?;
     let (state, can_expire) =
@@ -358,6 +363,7 @@ fn read_or_accept(
     match &asked.question {
         Question::Read { known, .. } => {
             let stamp = held.seen().highest();
+            // Freeing an expired value keeps the stamp, so a freed state is news even if the proposer has that stamp.
             let is_news = stamp > *known || (stamp == *known && held.has_freed());
             let state = is_news.then(|| held.seal(id.partition, &id.key));
             let round = cx.gc.own_round(id.partition);

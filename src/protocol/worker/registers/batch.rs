@@ -12,6 +12,8 @@
 //! Otherwise some replica may hold a write of an earlier proposer, which a higher stamp must settle.
 //!
 //! A batch can also run a turn's [`Duty`] instead of operations.
+//!
+//! A *blind* Set has no condition and keeps no TTL. A value is *freed* when a replica drops its bytes after its expiry.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -464,6 +466,7 @@ impl Batch {
             return self.find_base(tally, term, cx);
         }
         let grants = || round.grants().map(|(_, grant)| grant);
+        // Among equal stamps a freed state wins, as it does in every merge, because its value has expired.
         let is_freed = |state: &Sealed| state.unverified().has_freed();
         let highest =
             grants().max_by_key(|grant| (grant.stamp, grant.state.as_ref().map(is_freed)));
@@ -496,6 +499,7 @@ impl Batch {
             } else {
                 SeededDefect::EqualMeansChosen
             });
+        // Of the states of this ballot, only the proposer's own is known to have been accepted by a quorum.
         let is_own = round.own_grant().is_some_and(|own| own.stamp == highest.stamp);
         let is_final = (is_current && is_own) || (are_equal && is_enough);
         self.voids_places |= is_late && !cx.env.has(SeededDefect::LateWriteKeepsPlaces);

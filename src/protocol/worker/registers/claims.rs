@@ -2,6 +2,9 @@
 //!
 //! The claims for one worker of a proposer share a message. Nothing is sent again, because a missing
 //! answer only shortens the connection's round.
+//!
+//! A *claim* asks for a place in one key's queue. A Redis connection claims places for its pipelined commands before it
+//! sends them, so that commands on different keys take effect in order.
 
 use coterie_base::{LANES, NodeId, Partition, SmallMap};
 use rustc_hash::FxHashMap;
@@ -53,6 +56,8 @@ impl Claims {
             for (at, claim) in claims.into_iter().enumerate() {
                 let partition = claim.key.partition(partitions);
                 let Some(node) = self.proposer(partition, cx) else { continue };
+                // Until the node has reported its number of workers, each lane gets its own message, which suits any
+                // number.
                 let workers = self.workers.get(&node).copied().unwrap_or(LANES.into());
                 let group = groups.entry((node, partition.worker(workers))).or_default();
                 group.0.push((at, partition));

@@ -49,6 +49,7 @@ impl DiskConditions {
             node == route.view.me
                 || (self.of(node) != DiskCondition::Full && cx.rpc.peers.should_send(node))
         };
+        // Unless some disk is full, unreachable replicas must not make a write fail as if the disks were full.
         let is_any_full = route.others().flatten().any(|node| self.of(node) == DiskCondition::Full);
         self.own(cx) != DiskCondition::Full && (!is_any_full || is_quorum(route, has_room, &cx.env))
     }

@@ -1,6 +1,7 @@
 //! The replicas that had promised a term's ballot before its current places were granted.
 //!
-//! A deposed proposer cannot have written to them since. Any other replica may hold such a write.
+//! A deposed proposer cannot have written to them since. Any other replica may hold such a write. A batch that finds
+//! one only there drops the key's places, because their requests must not see a write that began after the grant.
 
 use coterie_base::NodeId;
 use smallvec::SmallVec;

@@ -1,7 +1,8 @@
 //! Asks a quorum for the register names in a range, in as many rounds as a query or a transaction needs.
 //!
-//! It leaves out the names whose tombstones are known to be final, so they are never loaded. They then count like
-//! names that have no record. The last name of each round always stays, because it marks how far the listing reaches.
+//! It leaves out the names whose tombstones are known to be final, so they are never loaded. They then count like names
+//! that have no record. Unless a round completes the listing, its last name stays, because it marks how far the listing
+//! reaches.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;

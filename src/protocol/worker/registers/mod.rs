@@ -13,6 +13,16 @@
 //!
 //! A *term* is one replica's time as the proposer. It runs the requests for one key in *batches*, and transactions
 //! and queries in *turns*. A *place* is a reserved position in a key's queue.
+//!
+//! A *ballot* numbers a term, and a replica's *promise* is the lowest ballot that it still accepts. A *stamp* is a
+//! ballot with a sequence number, and orders the states of a key. A state is *final* if no replica can hold an
+//! unfinished write that outranks it. A partition is *settled* once all of the proposer's states are known to be final.
+//!
+//! A *slot* is a Redis hash slot. Registers share one if they have the same *tag*, the text in braces in their names.
+//! The items of a register *group* do. Each partition has a *journal*, one record that holds the new states of a
+//! transaction until all are stored. A *job* runs scripts outside the worker. A request's *allowance* is the size of
+//! the largest record or result that its caller has reserved memory for. A *GC round* is a pass of tombstone GC, and
+//! unrelated to a round of votes.
 
 mod acceptor;
 mod accepts;
@@ -151,6 +161,7 @@ impl Registers {
             }
             RegisterMessage::Release(id) => proposer.drop_place(partition, id, true, cx),
             RegisterMessage::Ask { call, ballot, question } => {
+                // Every Accept also goes to the proposer's own replica, so this is the one place that sees them all.
                 if matches!(question, Question::Accept { .. })
                     && cx.env.view().is_some_and(|view| view.me == sender.from)
                 {
@@ -395,6 +406,7 @@ impl Registers {
 
     /// Passes the proposer's results to the router, which may submit some of the requests again.
     fn settle(&mut self, cx: &mut Context) {
+        // At shutdown, the sessions stay open until the places are filled, because those requests can run nowhere else.
         if self.router.inbound.is_closing && !self.proposer.awaits_requests() {
             self.router.inbound.close_all(&mut cx.env);
         }

@@ -230,6 +230,8 @@ impl Proposer {
         if candidate == me {
             return false;
         }
+        // The term stays only if this node suits better and can still serve. Otherwise it yields, and the candidate is
+        // deferred until the running batches have ended.
         let is_better = rank(me, self.disks.own(cx), route, cx) < rank(candidate, disk, route, cx);
         if !(is_better && !term.is_yielding() && reaches_quorum(route, cx)) {
             self.defer(partition, candidate, &cx.env);
@@ -293,6 +295,7 @@ impl Proposer {
     /// state, other replicas may lack it: it comes from a late repair, from GC or from freeing a value.
     pub fn on_record_changed(&mut self, partition: Partition, ballot: Ballot, cx: &mut Context) {
         let Some(term) = self.terms.get_mut(&partition) else { return };
+        // Only an empty record has no ballot, so the record is being removed.
         if ballot == Ballot::default() {
             term.on_removal();
         }
@@ -441,6 +444,7 @@ impl Proposer {
         if let Operation::Fence(floor) = request.operation {
             self.floor = self.floor.max(floor);
             let ballot = self.terms.get(&partition).and_then(Term::ballot);
+            // A takeover that already has this floor will get a higher ballot by itself.
             let is_rising = self.takeovers.get(&partition).is_some_and(|it| it.floor >= floor);
             if ballot <= Some(floor) && !is_rising {
                 self.give_way(partition, cx);
@@ -488,6 +492,8 @@ impl Proposer {
                 self.resign(partition, cx);
             }
             TakeoverProgress::Failed(None) => {
+                // The local disk has not answered. Marking it as faulty makes other replicas rank higher as the
+                // proposer.
                 if self.takeovers.get(&partition).is_some_and(|it| it.round.lacks_own_vote()) {
                     self.disks.on_fault(&cx.env);
                 }

@@ -105,6 +105,8 @@ impl Reader {
         let opened = hold
             .filter(|it| it.id.is_none())
             .map(|it| term.snapshots.open(it.keys.clone(), at, cx));
+        // A group's version tells the reader of the next page whether the group was written in between. A later page of
+        // a snapshot needs none, because all its pages show one instant.
         if query.form != Form::Basic {
             if page.last.is_some() {
                 memory.versions.watch(&self.key, term.stamps);

@@ -275,6 +275,8 @@ impl Round {
                 || node == self.route.view.me
                 || (self.timeouts < patience && cx.rpc.peers.should_ask(node))
         };
+        // A peer that has abstained is asked again, and may still grant. The proposer's own abstention loses the round
+        // at once.
         let may_grant = |node| match self.vote(node) {
             Some(Vote::Granted(_)) => true,
             None | Some(Vote::Abstained) => is_awaited(node),

@@ -33,7 +33,7 @@ pub struct Routed {
     /// The replicas that are left to try in this pass, the next one last.
     pub candidates: SmallVec<NodeId, 3>,
     pub passes: u32,
-    /// The best reason that any replica has given.
+    /// The greatest reason that any replica has given, in the order of `Refusal`. It is the one to report.
     pub refusal: Refusal,
     /// Whether this pass tries every replica, and all that have answered lack a quorum of votes or clocks.
     pub all_lack_quorum: bool,

@@ -216,6 +216,8 @@ impl Router {
             return;
         }
         if let Err(RegisterError::NotStarted(refusal)) = result {
+            // Refusals are ordered. Those from `Overloaded` on concern load, disks or zones, and do not deny that the
+            // node is the proposer.
             if refusal < Refusal::Overloaded {
                 proposer.on_refused_by(routed.partition, from);
             }
@@ -433,11 +435,15 @@ impl Router {
             (PAUSE_MIN << routed.passes.min(8)).min(cx.env.config.tuning.replica_timeout / 2);
         let resume = now.after_micros(pause / 2 + cx.env.random() % pause.max(1));
         let is_client = matches!(routed.origin, Origin::Client(_));
+        // Refusals from `Overloaded` on are final after a few passes, because a better replica would have taken over by
+        // then.
         let is_final = routed.has_no_quorum(cx)
             || (routed.refusal >= Refusal::Overloaded && routed.passes >= PASSES_MIN);
         if is_client && !is_final && resume < routed.last_start {
             return routed.arm(op, resume, &mut cx.env);
         }
+        // Lesser refusals only describe one attempt. A client is told that there is no quorum, and a peer that it
+        // should try another replica.
         let refusal = if is_client {
             routed.refusal.max(Refusal::NoQuorum)
         } else {
@@ -461,6 +467,7 @@ impl Router {
         routed.attempt = Attempt::Local;
         routed.arm(op, start_by.after_micros(operation.hold()), &mut cx.env);
         let allowance = routed.request.allowance;
+        // A script gets half of the time that is left after the start deadline, so that its refusal still arrives.
         let ran_by = start_by.after_micros(routed.deadline.micros_since(start_by) / 2);
         let queued = Queued {
             operation,

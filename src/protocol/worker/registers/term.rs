@@ -170,6 +170,7 @@ impl Term {
         if request.operation.needs_turn() {
             self.try_to_settle(cx);
             let turns = self.turns.get_or_insert_default();
+            // A scan that continues its snapshot asks only for kept states, which are in memory. It needs no turn.
             if let (Operation::Query(query), Some(stamps)) = (&request.operation, &mut self.stamps)
                 && let Some(hold) = query.hold_of_scan().filter(|it| it.id.is_some())
             {
@@ -489,6 +490,7 @@ impl Term {
         if turns.is_running() {
             return turns.advance(around, cx);
         }
+        // A turn must not run between the commands that have places, or miss the item that an overdue write creates.
         let has_granted =
             self.phase != Phase::Serving && !cx.env.has(SeededDefect::TurnSplitsWindow);
         let is_blocking = |queue: &KeyQueue| {
@@ -533,6 +535,7 @@ impl Term {
         let (partition, is_settled) = (self.route.partition, self.settlement.is_settled());
         let result =
             read_cached(partition, key, request, ballot, is_settled, shared.interpreter, cx);
+        // Only a batch can reopen a place, so a read that keeps its place runs as one.
         let Some(mut result) = result.filter(|it| request.kept_place(it).is_none()) else {
             return false;
         };
@@ -631,6 +634,7 @@ impl Term {
         update(batch, cx);
         let is_in_doubt = self.contact.is_in_doubt(&self.route, cx);
         let is_settled = self.settlement.is_settled();
+        // A term that is still `Serving` has granted no place, so a late write of a deposed proposer can void none.
         let electors = (self.phase != Phase::Serving).then_some(self.electors.get());
         let is_restoring = self.turns.as_ref().is_some_and(|it| it.is_restoring(&key));
         let mut term = shared.proposing(stamps, is_in_doubt, is_settled, is_restoring, electors);

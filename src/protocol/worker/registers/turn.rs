@@ -265,6 +265,8 @@ impl Turn {
     ) {
         let Surroundings { term, route, is_running, .. } = around;
         let writes = loading.writes();
+        // A cached state may be stored in one zone only, and a load copies it to a second. A load also asks the
+        // replicas before a write that they may refuse, whose outcome would then be unknown.
         let needs_zones = self.conditions.min_zones == MinZones::Two && route.one_zone_has_majority;
         let may_use_cache = !needs_zones && (!writes || term.expects_success(route, cx));
         for (key, bytes_max) in wave {

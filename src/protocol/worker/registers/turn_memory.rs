@@ -8,7 +8,8 @@ use crate::model::register::ClosedUnit;
 pub struct TurnMemory {
     /// Whether a quorum has a journal, or will have one before the running turn commits.
     pub has_journal: bool,
-    /// The units that the journal closes for a restore.
+    /// The groups, and other registers that share a tag, that a restore is writing in several steps. The journal lists
+    /// them, and other requests for them are refused.
     pub restoring: Vec<ClosedUnit>,
     pub versions: GroupVersions,
     pub runs: DeletedRuns,

@@ -55,7 +55,7 @@ impl Warming {
         let was_distant = std::mem::replace(&mut self.is_distant, cx.rpc.peers.should_warm());
         let is_due = (self.quiet_until..self.requested_until).contains(&now);
         if is_due && was_distant && self.is_distant {
-            // The monitors spread the announcement by gossip.
+            // The slow-node monitors carry the announcement, because their gossip already reaches every member.
             let activity = Activity { announces_registers: true, ..Activity::default() };
             cx.env.emit(WorkerEffect::Activity(activity));
             self.on_announcement(&mut cx.env);

@@ -2,6 +2,11 @@
 //!
 //! A write is acknowledged only after it is durable. Reads and writes may also address a hint that
 //! this node stores for another replica.
+//!
+//! A *digest* is a record with fingerprints in place of its values. An *outline* is the same for a large stored record,
+//! and is read without loading them. An *offer* is a write that the replica stores only if its own copy has nothing
+//! that the coordinator lacked. Records and answers carry the tombstone GC *round* in which they were read, so that a
+//! node can refuse values that were collected since.
 
 pub mod merge;
 pub mod names;
@@ -55,6 +60,7 @@ impl Replica {
         };
         // Taken before the read: a later round would vouch for data that was read before that round opened.
         let round = cx.gc.read_round(partition, is_hint);
+        // A request for a digest precedes a write, whose coordinator needs this node's time to check a TTL.
         let time = |cx: &Context| as_digest.then(|| cx.env.time_for_peer()).flatten();
         if let Some(answer) = refusal {
             let answer = PeerMessage::ReadReply { call, round, answer, time: time(cx) };
@@ -161,6 +167,8 @@ impl Replica {
             return;
         }
         let is_recent = |sent: Wall| cx.env.now.wall.0.saturating_sub(sent.0) <= OFFER_AGE_MS_MAX;
+        // Anything unusual declines the offer: another placement version, a TTL that counts from an old time, or a
+        // backlog.
         if acked == Some(sender.placement)
             && ttl_start.is_none_or(is_recent)
             && write.hint_for.is_none()
@@ -207,7 +215,8 @@ impl Replica {
         let WriteRequest { key, record, hint_for, round, .. } = write;
         let view = cx.env.view().ok_or(Refusal::NotMine)?;
         let is_member = |name: &NodeName| !view.versions_of(name).is_empty();
-        // No GC round waits for a non-member, so it sends only late writes, which may be refused.
+        // No GC round waits for a non-member. It may therefore only deliver the hints and records that it held when it
+        // was removed, and the check of their round may refuse them.
         let is_late = write.from_hint && hint_for.is_none();
         let name = view.name_of(from).ok_or(Refusal::NotMine)?;
         let is_from_member = is_member(name);

@@ -41,7 +41,9 @@ pub fn on_loaded(
 ) -> Option<(Incoming, Waiter)> {
     let ReplicaOffer { sender, write, record, base, round } = offer;
     let (call, round) = (write.call, round.min(cx.gc.own_round(partition)));
-    // Storing the record decides the offer, so the coordinator cannot discount this copy afterwards.
+    // Storing the record decides the offer, so the coordinator cannot discount this copy afterwards. The replica
+    // therefore applies the rules of a quorum read itself: it must be confirmed and complete, have the sender's
+    // placement version as its only one, and not be behind the offer's GC round.
     let counts = cx.env.conditions.confirmed
         && cx
             .env

@@ -181,7 +181,8 @@ impl Env {
         self.view().is_some_and(|view| view.name_of(node).is_none())
     }
 
-    /// The source of time for expiry.
+    /// The source of time for expiry. It gives a range of times. A majority has confirmed the earliest, so only that
+    /// expires a value. A new TTL counts from the latest.
     pub fn expiry_clock(&self) -> &ExpiryClock {
         if self.has(SeededDefect::TrustLocalClock) {
             return &ExpiryClock::Local;

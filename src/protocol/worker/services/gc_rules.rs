@@ -102,6 +102,8 @@ impl Context {
 
     /// Whether this node may report its GC state: it has learned it, and cannot have forgotten it.
     pub fn can_report_gc_state(&self, partition: Partition) -> bool {
+        // Data from an earlier node ID may be an old snapshot, whose GC state lacks later rounds. Such a state, or an
+        // unreadable one, is not reported until the partition has been rebuilt.
         let has_forgotten =
             self.env.view().is_none_or(|view| view.has_past) || self.gc.is_unreadable(partition);
         let is_behind = self.gc.is_late(partition)
@@ -154,7 +156,8 @@ impl Context {
     /// Asks the driver for a round, because this replica needs data from one at an older round.
     pub fn request_round(&mut self, partition: Partition) {
         if let Some(driver) = self.gc_driver(partition) {
-            // A rolled-back copy may not report the rounds that it has closed. The next round does.
+            // A copy that may have been rolled back cannot tell its peers which rounds it has closed. It therefore asks
+            // for the round after its own, which brings them past those.
             let further = u64::from(!self.can_report_gc_state(partition));
             let number = RoundNumber(self.gc.state(partition).number.0.saturating_add(further));
             self.send_gc(driver, partition, RoundMessage::Wanted(number));

@@ -1,4 +1,13 @@
 //! Services that every component may borrow, through a [`Context`].
+//!
+//! A *view* is this node's picture of the members and the live placement versions, and a *place* is an index among
+//! those versions. A *lane* is a fixed group of partitions that one worker owns. A *dot* is the unique ID of a write:
+//! an *actor*, which names the writer, and a timestamp. An *outline* is a large record without its values.
+//!
+//! Tombstone GC runs in numbered *rounds* for each partition. Every member *opens* a round by confirming its *cut*, the
+//! list of records to remove. It then *drains* the round by getting rid of older hints and requests. Once it has
+//! *closed* the round, it merges no older record. A node is *confirmed* once its peers have found that it lost no
+//! writes in its last restart.
 
 mod cache_log;
 mod commit_watch;

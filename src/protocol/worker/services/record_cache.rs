@@ -85,8 +85,8 @@ impl RecordCache {
         stored_hash(self.log.get(id.partition, id.key.bytes())?.value())
     }
 
-    /// Notes that all replicas have returned `stored` for a register in this ballot. The note lasts
-    /// as long as the cache holds these bytes.
+    /// Notes that `stored` is a register's final state in this ballot, so that the proposer need not read it from the
+    /// other replicas again. The note lasts as long as the cache holds these bytes.
     pub fn note_settled(&mut self, id: &RecordId, stored: &[u8], ballot: Ballot) {
         let entry = self.log.get(id.partition, id.key.bytes());
         if let Some(mut entry) = entry.filter(|entry| entry.value() == stored) {

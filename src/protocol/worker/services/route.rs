@@ -61,6 +61,7 @@ pub struct Target {
 }
 
 impl Route {
+    /// `only_newest` is a seeded defect, which leaves the older versions out of the write quorum.
     pub fn new(view: Arc<View>, partition: Partition, epoch: u64, only_newest: bool) -> Self {
         let reads = view.reads();
         let replicas = reads.replicas(partition);

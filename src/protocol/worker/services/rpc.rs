@@ -81,7 +81,8 @@ impl Rpc {
         call
     }
 
-    /// A new call ID. With the boot mixed in, an answer to an earlier process matches no call of this one.
+    /// A new call ID. With the boot mixed in, an answer to an earlier process matches no call of this one. The low six
+    /// bits keep the workers of a process apart.
     pub fn next_call(&mut self, env: &Env) -> CallId {
         self.last_call += 1;
         CallId(env.config.boot.0 ^ (self.last_call << 6) ^ env.config.index as u64)

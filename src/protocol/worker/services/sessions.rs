@@ -292,7 +292,8 @@ impl OutboundSessions {
             return vec![];
         }
         let renewed = self.renewals.get(&link.0).copied();
-        // Once the worker serves, batches measure the distance.
+        // Once the worker serves, the answers to `OpenSessions` measure the distance. Until then this one does, except
+        // in the lane that pings use, where it may answer a ping instead of the renewal.
         if let Some(sent) = renewed.filter(|_| cx.env.view().is_none())
             && (self.is_for_registers || usize::from(link.1) != config.index)
         {

@@ -37,6 +37,8 @@ pub fn required(route: &Route, quorum: QuorumKind, env: &Env) -> MinZones {
 
 /// Whether the replicas and fallbacks that are up could store a write in two zones.
 pub fn can_reach_two(route: &Route, cx: &Context) -> bool {
+    // Each copy is a pair of zones: its holder's and its target's. A hint moves to its target when it is delivered, so
+    // the loss of either zone can destroy it.
     let with_hints = |place: usize| {
         let holders = cx.rpc.peers.live_fallbacks(route, place);
         let copies = replicas(route, place).flat_map(|(target, zone)| {

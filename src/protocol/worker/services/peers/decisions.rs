@@ -73,6 +73,7 @@ impl Peers {
     /// Whether a node does not answer, but has stopped only recently.
     pub fn may_return(&self, node: NodeId, env: &Env) -> bool {
         let lost_at = self.by_id.get(&node).and_then(|peer| peer.lost_at);
+        // A peer that was never reachable has no time of loss, so its wait counts from the start of this process.
         let (since, timeouts) = match (self.health(node), lost_at) {
             (Health::Healthy | Health::Slow, _) => return false,
             (Health::Disconnected, Some(at)) => (at, WAIT_AFTER_BREAK),
@@ -246,7 +247,9 @@ impl Peers {
         slowest.unwrap_or(0).max(env.config.tuning.hedge_min).min(env.config.tuning.replica_timeout)
     }
 
-    /// How long to await an offer; none unless all replicas are healthy, distant and within `longest`.
+    /// How long to await an offer, which is a write that is sent together with its read. `None` unless all replicas are
+    /// healthy and distant, because an offer saves nothing nearby. Their distance must also leave an eighth of
+    /// `longest` as a margin for the answer.
     pub fn offer_wait(&self, route: &Route, longest: u64) -> Option<u64> {
         route.others().try_fold(0, |wait, node| {
             let node = node.filter(|&it| (1..longest * 7 / 8).contains(&self.distance(it)))?;
@@ -283,7 +286,9 @@ impl Peers {
         self.by_id.get(&node).is_some_and(|it| !it.latency.is_near())
     }
 
-    /// Whether a link may have failed unnoticed within the last replica timeout.
+    /// Whether a link may have failed unnoticed within the last replica timeout. A quiet peer is in doubt, unless it is
+    /// distant and enough other distant peers were heard. Only a few of those are pinged at a time, and they stand for
+    /// all.
     pub fn may_be_cut_off(&self, node: NodeId, env: &Env) -> bool {
         let is_heard = |node| {
             env.now.mono.micros_since(self.last_heard(node)) < env.config.tuning.replica_timeout

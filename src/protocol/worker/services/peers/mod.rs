@@ -294,7 +294,8 @@ impl Peer {
     }
 }
 
-/// Sends a peer a request that it answers at once.
+/// Sends a peer a request that it answers at once. A request for a session serves as the ping, because it needs no disk
+/// and leaves an open session as it is.
 pub fn ping(node: NodeId, env: &mut Env) {
     let message = PeerMessage::OpenSession(OpenSession { boot: env.config.boot });
     #[expect(clippy::cast_possible_truncation, reason = "a worker's index is below LANES")]
