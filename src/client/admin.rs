@@ -1,4 +1,4 @@
-//! What operators ask: always of one node, which answers for itself, and never again elsewhere.
+//! The calls of operators. Each goes to one node, and is never retried on another.
 
 use std::future::Future;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::error::Error;
 use super::handle::Client;
 use super::transport::{self, Effect};
 
-/// A node may wait for one collection to end before it starts its own. Each takes up to 3 s.
+/// A node collects the reports of all nodes within 3 s, and may first wait for an earlier collection to end.
 const COLLECTED_WITHIN: Duration = Duration::from_secs(7);
 /// A node waits up to 21 s for a policy to be agreed, and then collects a view.
 const AGREED_WITHIN: Duration = Duration::from_secs(30);
@@ -47,7 +47,7 @@ impl Client {
         self.ask(address, message, async |mut admin, request| admin.members(request).await).await
     }
 
-    /// How whole the copies of the node at `address` are.
+    /// How far the replicas on the node at `address` are in sync.
     ///
     /// # Errors
     /// See [`Error`].
@@ -117,7 +117,7 @@ impl Client {
         self.ask_one(address, message, Effect::Writes, rpc).await
     }
 
-    /// Gives up a dead member, with its disk. It has no place any more when this returns.
+    /// Force-removes a dead member, with its disk. It has no place in the ring any more when this returns.
     ///
     /// # Errors
     /// See [`Error`]: each says what to do instead.
@@ -225,7 +225,8 @@ impl Client {
         self.ask_cluster(address, request, async |mut it, request| it.collect(request).await).await
     }
 
-    /// Reads or raises the ballots of some partitions. `node` counts through the known nodes.
+    /// Reads or raises the ballots of some partitions. Later versions of their registers lie above a raised ballot.
+    /// `node` is an index into the known nodes, and wraps around.
     #[doc(hidden)]
     pub async fn ballots(
         &self,

@@ -10,6 +10,8 @@
 //! Only a single attempt is batched. Each call keeps its own retry loop in [`call`], so failover and
 //! unknown outcomes work as they do without batching. If a batch cannot give a call the answer of a
 //! plain RPC, and has certainly not applied it, the call sends that RPC within the same attempt.
+//!
+//! A *lane* queues the reads, or the writes, for one node. A *flight* is an RPC that keeps its lane busy.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -138,6 +140,8 @@ impl<K: Kind> Batch<K> {
         batches
     }
 
+    /// A batch has one set of options and one deadline, so a call must match the first and be close to the second.
+    /// Nodes refuse a batch that writes a key twice.
     fn admits(&self, call: &Waiting<K>, now: Instant) -> bool {
         let (earliest, latest) =
             (self.earliest.min(call.limits.end), self.latest.max(call.limits.end));

@@ -69,6 +69,7 @@ pub struct SetEntry {
     /// Whether a concurrent plain write wins over this one, instead of causing a conflict. It needs a context.
     pub yields: bool,
     /// For a restore of saved siblings, which may exceed the limits on the siblings and the size of a key.
+    /// `Group::set_many` ignores it.
     pub copies_sibling: bool,
     /// Names the write of this entry; none: a random one.
     pub request_id: Option<[u8; 16]>,
@@ -218,7 +219,7 @@ impl Client {
             Ok(entries) => entries,
             Err(error) => return refuse(error.message()),
         };
-        // Only here are all batches seen together.
+        // A node finds duplicates only within one batch, and these entries may be split into several.
         let mut keys = HashSet::with_capacity(entries.len());
         if let Some(twice) = entries.iter().find(|entry| !keys.insert(&entry.key)) {
             let key = String::from_utf8_lossy(&twice.key);
@@ -357,7 +358,7 @@ struct Open<E> {
     entry: E,
     attempts: u32,
     outcome_unknown: bool,
-    /// What tells most of why it has none.
+    /// The most informative error so far.
     told: Option<Error>,
 }
 
@@ -372,7 +373,9 @@ async fn run<K: Kind>(
     let mut results: Vec<Option<Result<K::Answer, Error>>> = entries.iter().map(|_| None).collect();
     let open = |(at, entry)| Open { at, entry, attempts: 0, outcome_unknown: false, told: None };
     let mut open: Vec<Open<K::Entry>> = entries.into_iter().enumerate().map(open).collect();
+    // `halves` holds the entries that wait their turn after a batch was split for its size.
     let (mut rounds, mut asked, mut halves) = (0, Vec::new(), Vec::new());
+    // An attempt with an unknown outcome can start until `starts_until`, and could undo the caller's next write.
     let (mut starts_until, mut start_time_min) = (None, Duration::ZERO);
     while !open.is_empty() {
         let began = Instant::now();
@@ -396,6 +399,7 @@ async fn run<K: Kind>(
         let has_attempts = rounds < options.attempts;
         let pause = if has_attempts { pause } else { call::QUORUM_PAUSE_MAX };
         let spare = call::time_until(until).saturating_sub(pause);
+        // A key is retried while attempts and time are left. If it only lacks a quorum, time alone limits that.
         let again = |error: &Error| {
             (has_attempts && !spare.is_zero())
                 || (call::waits_out(error, options) && spare > call::FURTHER_MIN)
@@ -415,7 +419,7 @@ async fn run<K: Kind>(
             starts_until = starts_until.max(in_doubt);
         }
         if open.iter().all(|open| open.attempts == 0) && open.len() < before {
-            // Only the answer had no room: that is progress.
+            // The remaining keys only lacked room in the response, so this round does not count as an attempt.
             rounds -= 1;
         } else if !open.is_empty() {
             replica = None;

@@ -120,9 +120,7 @@ impl ClientBuilder {
     ///
     /// These calls are always sent alone:
     /// - requests over 16 KiB, and attempts with less than 50 ms left;
-    /// - calls inside an OpenTelemetry span, because an RPC has only one trace context;
-    /// - [`Client::set_with_reply`] and [`Client::delete_with_reply`], because a batch does not report
-    ///   which of its writes were unchecked.
+    /// - calls inside an OpenTelemetry span, because an RPC has only one trace context.
     pub fn auto_batch(mut self, enabled: bool) -> Self {
         self.auto_batch = enabled;
         self

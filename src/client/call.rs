@@ -24,9 +24,8 @@ use super::trace::Attempt;
 use super::transport::{Effect, is_cut_off, silent};
 use super::window::Setback;
 
-/// A further attempt gets this much time, or it is not begun: a node keeps a part of it for its
-/// answer's way back (see `ports::request`), and an attempt that ends in silence turns a failure that
-/// is known into an outcome that is not. Of short calls, this part of their time.
+/// A retry needs this much time, or a quarter of the call's time if that is less. A node reserves some for its response
+/// (see `ports::request`), and a retry that timed out would turn a known failure into an unknown outcome.
 pub(super) const FURTHER_MIN: Duration = Duration::from_millis(250);
 pub(super) const FURTHER_MIN_PART: u32 = 4;
 
@@ -245,6 +244,7 @@ where
         let (credentials, began) = (nodes.dialer.version(), Instant::now());
         let limits = pace.limits(&node, shape, last, client.waits_for_quorum).await;
         let last_start_by = limits.as_ref().ok().and_then(|it| it.starts_until());
+        // Without limits, the clock reading has failed and the write was never sent, so its outcome is known.
         let writes = limits.is_ok() && shape.effect == Effect::Writes;
         let answer = match limits {
             Ok(limits) => attempt(node.clone(), limits).await,
@@ -254,7 +254,7 @@ where
             Ok(answer) => {
                 node.sending.note(shape.bytes, began.elapsed());
                 if node.broke() {
-                    // By now its address may be another's.
+                    // The node has failed before, so a refresh checks whether its address now belongs to another.
                     shared.follow.hurry(nodes.now());
                 }
                 break (Ok(answer), node, attempts, last_start_by);
@@ -278,15 +278,16 @@ where
         let is_congested = client.throttle.is_some() && error.setback() == Some(Setback::Timeout);
         let settled =
             !error.worth_another_node() && !nodes.dialer.was_outdated(credentials, &error);
-        // What settles a call is its answer, whatever attempts before it have told.
+        // An error that no other node would change is final, and replaces those of earlier attempts.
         let mut error = if settled { error } else { error.or_more_telling(told.take()) };
         error.note_attempts(attempts, outcome_unknown);
         let pause = pause_before_attempt(all.len(), tried.len());
         let waits = client.waits_for_quorum && waits_out(&error, options);
         let pause = if waits { pause.min(QUORUM_PAUSE_MAX) } else { pause };
-        // Who takes no connection, or nothing on any more, was not asked, while there are others.
+        // A node that has turned the call away uses up no attempt, as long as other nodes have not been asked.
         let counts = so_far >= all.len() || !turned_away;
         unsent += usize::from(!counts);
+        // The call gives up after its last counted attempt, unless it waits for a quorum until its timeout.
         let given_up = (last && counts && !waits) || client.leaves_to_throttle(&error, so_far);
         if given_up || settled || is_congested || Instant::now() + pause + further_min >= until {
             break (Err(error), node, attempts, last_start_by);
@@ -322,6 +323,7 @@ where
     let answer = match timeout_at(end, send(S::on(node.channel()), request)).await {
         Ok(Ok(answer)) => {
             node.answered();
+            // The node has missed a majority of replicas, so it may be cut off from the other zones.
             if answer.metadata().contains_key(UNCHECKED) {
                 node.set_suspect(true);
             }

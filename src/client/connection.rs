@@ -135,6 +135,7 @@ impl Dialer {
 impl Secured {
     async fn send(self: Arc<Self>, request: Request<Body>) -> Answer {
         let Some(fallback) = &self.fallback else { return self.send_with_tls(request).await };
+        // The body is buffered, because the request may have to be sent again on the other channel.
         let (head, body) = request.into_parts();
         let body = match body.collect().await {
             Ok(body) => body.to_bytes(),
@@ -151,6 +152,7 @@ impl Secured {
             }
             fallback.begin();
         }
+        // A node that demands credentials has been secured meanwhile, so the request then goes back to TLS.
         let answer = send_on(fallback.channel.clone(), copy()).await;
         if !is_unauthenticated(&answer) {
             return answer;

@@ -63,6 +63,8 @@ impl Connector {
         let addresses = self.resolve(uri).await?;
         let dial = || self.dial(uri, addresses.clone());
         let Some(tls) = &self.tls else { return Ok(Stream::Plain(dial().await?)) };
+        // At a discovered address, the names of the members that advertise it come first, and then the host name. A
+        // failed handshake ends its connection, so each name needs a new one.
         for name in tls.node_names(uri) {
             let tcp = dial().await?;
             match tls.handshake(tcp, name, self.timeout).await {

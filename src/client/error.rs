@@ -52,6 +52,7 @@ struct Inner {
     kind: ErrorKind,
     message: String,
     reason: String,
+    /// Covers all attempts of the call. `own_outcome_known` covers only the attempt that this error describes.
     outcome_known: bool,
     own_outcome_known: bool,
     retry_safe: bool,
@@ -68,7 +69,7 @@ struct Inner {
     status: Option<Status>,
 }
 
-/// Who says that a call has failed.
+/// Which side has reported the failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Teller {
     /// The node, in its answer.
@@ -187,7 +188,7 @@ impl Error {
         self.inner.told_by == Teller::Node
     }
 
-    /// Whether somebody took the connection, and then said nothing that a node says to a client.
+    /// Whether the connection was accepted, but no answer of a node's client port followed.
     #[must_use]
     pub fn was_hung_up_on(&self) -> bool {
         let cause = self.inner.status.as_ref().and_then(std::error::Error::source);
@@ -275,6 +276,7 @@ impl Error {
             let each = bad.field_violations.iter();
             each.map(|one| (one.field.clone(), one.description.clone())).collect()
         });
+        // Only a status that this side has made has a source. One that came from a server has none.
         let cause = std::error::Error::source(&status);
         let outcome_known = !writes
             || match told("outcome") {
@@ -282,6 +284,7 @@ impl Error {
                 None if cause.is_some() => was_never_sent(cause),
                 None => code_means_nothing_began(status.code()),
             };
+        // The address is an admin port, which serves no gRPC calls, so it counts as unreachable.
         let no_node = status.message() == coterie_proto::ADMIN_PORT_SPEAKS_HTTP;
         let handshake = TlsError::among(&status).map(|failure| failure.reason);
         let reason = handshake.or(info.map(|info| info.reason.as_str())).unwrap_or_default();
@@ -373,7 +376,7 @@ impl Error {
         }
     }
 
-    /// How much an attempt tells: what a node has said first, for it names who is missing.
+    /// Ranks attempts by how informative they are. A node's answer comes first, because it names the missing nodes.
     fn tells(&self) -> (bool, bool, bool, bool) {
         let answered = self.inner.told_by == Teller::Node;
         let timed_out = self.inner.kind == ErrorKind::Timeout;
@@ -391,7 +394,8 @@ impl Error {
         [WRONG_NODE, WRONG_CLUSTER].contains(&self.reason())
     }
 
-    /// Whether the node did nothing for the call at all: nobody took the connection, or it is ending, and says so.
+    /// Whether the node did nothing for the call: no connection was made, the node is shutting down, or the call was
+    /// meant for another node or cluster.
     pub(super) fn was_turned_away(&self) -> bool {
         let cause = self.inner.status.as_ref().and_then(std::error::Error::source);
         let ends = self.reason() == "SHUTTING_DOWN" && self.inner.own_outcome_known;

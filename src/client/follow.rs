@@ -7,8 +7,8 @@
 //!                          each is asked itself: same cluster? ──▶ used from now on
 //! ```
 //!
-//! What a node says of others is never trusted without asking them: their addresses may be of
-//! another network, or of another cluster by now. Nor is a node that has failed, before it has said again whose it is.
+//! An address from a member list is used only once its node has answered, because it may belong to another network, or
+//! to another cluster by now. A node that has failed is asked for its cluster again, for the same reason.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -105,8 +105,10 @@ impl Follow {
     }
 }
 
-/// Looks for members beside the caller, if it is time.
+/// Starts a refresh in the background, if one is due.
 pub(super) fn look_around(shared: &Arc<Shared>) {
+    // Only a refresh finds the nodes of a zone and restores a demoted one, so a pinned client with a zone refreshes
+    // too.
     let has_zone = shared.zone.is_some();
     if has_zone && shared.nodes.all().iter().any(|node| node.is_demoted()) {
         shared.follow.hurry(shared.nodes.now());
@@ -133,8 +135,8 @@ async fn refresh(shared: &Arc<Shared>) {
     for node in kept.iter().filter(|node| node.id().is_none() || node.broke()) {
         asking.spawn(ask(node.clone(), cluster.clone()).boxed());
     }
-    // A node may be known by a name of the caller's: its ID tells. With a zone, that is not enough,
-    // because the name may be a load balancer's, whose next connection leads to another zone.
+    // The caller may have given another address of a member, which the node ID reveals. With a zone, the member's own
+    // address is still needed, because the given one may be a load balancer that next connects to another zone.
     let is_alias =
         |node: &Node, id: &str| shared.zone.is_none() && node.has_id(id) && !node.broke();
     for member in &seen.members {
@@ -203,8 +205,7 @@ async fn ask(
     (node, status)
 }
 
-/// Whether an address can be meant for others: a node that listens everywhere and does not know
-/// what to advertise names no place.
+/// Whether a client can use an advertised address. A node that listens on all interfaces may advertise a wildcard.
 fn can_be_asked(address: &str) -> bool {
     let is_everywhere = |at: std::net::SocketAddr| at.ip().is_unspecified() || at.port() == 0;
     !address.is_empty() && !address.parse().is_ok_and(is_everywhere)

@@ -104,6 +104,8 @@ impl FullScan {
         let Some(scan) = &mut self.registers else { return Ok(None) };
         let Some(mut page) = scan.next_response().await? else { return Ok(None) };
         if !scan.request.all_databases {
+            // Each database is a scan of its own. Progress is scaled so that all of them together run from 0 to the
+            // total.
             let database = scan.request.database;
             let databases = u32::from(self.databases);
             page.partitions_done =

@@ -140,7 +140,8 @@ fn ambiguous(given: &[String]) -> Error {
 }
 
 impl Report {
-    /// Asks whoever answers on a channel.
+    /// Asks whichever node answers on a channel, even one of another cluster. With `DISCOVERY`, any authenticated user
+    /// may make the call.
     pub(super) async fn ask(channel: Connection, address: &str) -> Option<Self> {
         let (message, effect) = (StatusRequest {}, Effect::Reads);
         transport::ask(

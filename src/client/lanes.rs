@@ -92,6 +92,8 @@ impl<K: Kind> Lane<K> {
             queue.ok()
         } else {
             let mut state = lock(&self.0);
+            // A flight may have ended and started the queue just before the lock was taken. Otherwise the flights are
+            // slow, and a new epoch lets the queue start without them.
             started.try_recv().ok().or_else(|| {
                 (state.in_flight, state.epoch) = (0, state.epoch + 1);
                 state.start_queue();

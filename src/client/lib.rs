@@ -12,9 +12,9 @@
 //! - An [`Error`] says whether the outcome is known: it is unknown as soon as *any* attempt may
 //!   have reached a coordinator and none has brought an answer that settles it.
 //! - A node that failed is asked last until it answers again; one request at a time probes it.
-//! - The addresses given are a beginning: the client learns those of the other members, and
-//!   uses one once that node has said that it belongs to the same cluster. One that is still joining would
-//!   only relay requests: it is asked when no other can be.
+//! - The client starts with the given addresses, and learns those of the other members. It uses one once that node
+//!   has said that it belongs to the same cluster. A node that is still joining would only relay requests, so it is
+//!   asked when no other can be.
 //! - If a name has several IP addresses, the client connects to one whose node serves.
 //! - The client also learns the ring. A key's first attempt goes to one of its replicas, and a
 //!   retry to any node.
@@ -51,6 +51,9 @@
 
 #![warn(missing_docs, clippy::missing_errors_doc)]
 
+// Three terms recur in these modules. A *refresh* is the background task that learns the members and the ring
+// (`follow`). A *throttle* paces and repeats the calls of a bulk command, such as an import, and other clients have
+// none (`throttle`). An *unchecked* write is a sloppy write without a context that lacked a majority of replicas.
 mod admin;
 mod auto_batch;
 mod batch;

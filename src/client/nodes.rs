@@ -49,7 +49,7 @@ pub(super) struct Node {
     pub(super) address: String,
     /// Whether the caller has given the address; else it was learned.
     pub(super) given: bool,
-    /// Once it has said it.
+    /// The node ID, once the node has reported it.
     id: RwLock<Option<AsciiMetadataValue>>,
     pub(super) cluster: Arc<ClusterIdentity>,
     channels: RwLock<Vec<Connection>>,
@@ -63,7 +63,7 @@ pub(super) struct Node {
     out_until: AtomicU64,
     /// Whether it has failed since it said which cluster it is of.
     broke: AtomicBool,
-    /// Never true of one that was given: so there is always one that has a turn.
+    /// Never true of a given address, so at least one node always has a turn.
     reserve: AtomicBool,
     /// Whether it is in the client's zone.
     local: AtomicBool,
@@ -277,7 +277,7 @@ impl Node {
         self.broke.load(Ordering::Relaxed)
     }
 
-    /// It has said which cluster it is of.
+    /// Clears `broke`, because the node has confirmed its cluster.
     pub(super) fn is_known_again(&self) {
         self.broke.store(false, Ordering::Relaxed);
     }

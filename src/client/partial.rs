@@ -33,7 +33,8 @@ impl Partial {
         metadata.insert(ALLOW_PARTIAL, MetadataValue::from_static("true"));
     }
 
-    /// Fails unless the node has confirmed the request, because its page tokens then have no gaps.
+    /// Fails unless the node has confirmed the request. Otherwise its page tokens would be ordinary ones, without the
+    /// wrapper that lists the gaps.
     pub(super) fn check_response(metadata: &MetadataMap) -> Result<(), Status> {
         if metadata.contains_key(ALLOW_PARTIAL) {
             return Ok(());

@@ -198,6 +198,8 @@ impl Group {
             // An unknown outcome matters most, and `false` sorts first.
             let errors = results.into_iter().filter_map(Result::err);
             if let Some(error) = errors.min_by_key(Error::outcome_is_known) {
+                // Only an overload that changed nothing is retried. The same position is then read again, with a
+                // smaller page.
                 if limit == 1 || !error.is_overload() || !error.outcome_is_known() {
                     return Err(error);
                 }

@@ -53,6 +53,7 @@ impl Router {
         // A node that would deny the ring to this user also leaves out the hash.
         let is_outdated = !status.placement_hash.is_empty()
             && old.as_ref().is_none_or(|old| old.hash != status.placement_hash);
+        // With one known address there is no node to choose, so the ring is not fetched.
         let new = if is_outdated && known.len() > 1 {
             fetch_ring(source).await.and_then(Ring::parse)
         } else {

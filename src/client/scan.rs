@@ -72,7 +72,7 @@ pub struct Scan {
     stream: Option<(Arc<Node>, Streaming<ScanPage>)>,
     /// The version of the credentials that opened the stream.
     credentials: u64,
-    /// How often it has failed since the walk last got on, and since when it has not.
+    /// The failures since the scan last made progress. `stalled` is when the wait for progress began.
     failures: u32,
     stalled: Option<Instant>,
     ended: bool,
@@ -145,7 +145,7 @@ impl Scan {
                 Err(error) => error,
             };
             self.stream = None;
-            // Who takes no connection was not asked, while there are others.
+            // A node that has turned the scan away uses up no attempt, as long as other nodes have not been asked.
             let counts = tried.len() >= all.len() || !error.was_turned_away();
             self.failures += u32::from(counts);
             node.note_error(&error);

@@ -141,6 +141,7 @@ impl Throttle {
                     answer.as_ref().err().and_then(E::setback).filter(|it| outlasts(*it))
                 {
                     failed.push(at);
+                    // An overload or a timeout takes precedence over an outage, because only they shrink the window.
                     setback = setback.filter(|it| *it != Setback::Outage).or(Some(met));
                 }
                 results[at] = Some(answer.map_err(|error| error.after(earlier)));

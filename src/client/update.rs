@@ -144,6 +144,8 @@ impl Target {
                     (merge(&values), options.expiry_after(&read), read.context)
                 }
                 Err(error) if options.may_go_on(&error) => {
+                    // Nothing was read, so the write carries a context that replaces no value. A delete with that
+                    // context would delete nothing, so it fails.
                     let expiry = WriteOptions { ttl, ..WriteOptions::default() };
                     (Some(merge(&[]).ok_or(error)?), expiry, Bytes::from_static(EMPTY_CONTEXT))
                 }
@@ -165,6 +167,7 @@ impl Target {
     #[doc(hidden)]
     pub async fn read(&self, client: &Client, options: &UpdateOptions) -> Result<Reading, Error> {
         let UpdateOptions { consistency, timeout, allow_stale, .. } = *options;
+        // If a stale read is allowed, the first read must not spend its whole timeout waiting for a quorum.
         let client = &Client { waits_for_quorum: !allow_stale, ..client.clone() };
         let sloppy = options.sloppy(client);
         let all =

@@ -142,6 +142,8 @@ impl Window {
         } else {
             (AIM, START)
         };
+        // This is the size that would have been answered within the aim. It is at most twice the request's, so the
+        // window at most doubles in a round trip.
         let fitting = share.bytes as u128 * aim.min(2 * took).as_micros() / took.as_micros();
         let fitting = usize::try_from(fitting).unwrap_or(MAX);
         if fitting < share.bytes {
@@ -158,6 +160,7 @@ impl Window {
         setback: Setback,
         now: Instant,
     ) -> Option<Duration> {
+        // This equals `share.began` if nothing has succeeded since the request was sent.
         let quiet_since = self.progressed.map_or(share.began, |it| it.max(share.began));
         match setback {
             // Nothing tells how much is too much, so it starts again from one key, as TCP does.

@@ -74,6 +74,8 @@ impl Zone {
         }
         let names = lock(&self.members).1.clone();
         let all = nodes.all();
+        // A single address that is not the node's own may be a load balancer. The only way to reach the zone through it
+        // is to reconnect.
         if let [only] = &*all {
             let is_direct = seen
                 .members

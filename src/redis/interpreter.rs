@@ -2,6 +2,9 @@
 //!
 //! A program blocks its keys and its output travels in one message, so it stops early if it has used
 //! much of either. The port then sends the remaining blocks again.
+//!
+//! The node first runs a program with little `Effort`. If a script needs more, the program has no result, and the node
+//! runs it again from the start with more.
 
 use std::time::Duration;
 
@@ -105,6 +108,8 @@ impl<'a> Machine<'a> {
             let commands = block.commands();
             let result = self.run_block(block, matches!(messages, Messages::Forbidden));
             program::encode_result(&result, &mut output);
+            // After `NeedsOrder`, the port sends the block again. Later blocks must not run before it, so the program
+            // ends.
             match (result, messages) {
                 (Ok(Some(replies)), Messages::Ordered(publishes)) => {
                     let of_scripts = replies.get(commands..).unwrap_or_default();
@@ -168,7 +173,9 @@ impl<'a> Machine<'a> {
         protocol: Protocol,
         permissions: &Permissions,
     ) -> Result<Vec<Bytes>, Error> {
-        // Undoing a write copies its collection. One write returns no more than its keys have held.
+        // The copy for undoing would make a write copy its whole collection. A single write needs none: if it is
+        // refused it has changed nothing, and its reply is exempt from the limits below, since it returns no more than
+        // its keys held.
         let is_one_write =
             matches!(&commands[..], [args] if Command::of(args).is_ok_and(Command::writes));
         let before = (!is_one_write).then(|| self.keyspace.clone());
@@ -249,7 +256,8 @@ impl<'a> Machine<'a> {
         };
         let (outcome, took) = script::run(&mut self.keyspace, args, allowance);
         self.script_time_used = self.script_time_used.saturating_add(took);
-        // An abandoned script has used up all time, and must not run again.
+        // A script that has hit the reduced limits of `Effort::Quick` runs again with full effort. The exception is one
+        // whose thread was abandoned, which `Duration::MAX` indicates.
         if took != Duration::MAX && outcome.as_ref().is_err_and(|it| it.kind == ErrorKind::Stopped)
         {
             self.effort.take_if(|effort| *effort == Effort::Quick);

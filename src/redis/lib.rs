@@ -9,6 +9,9 @@
 //! A command is a pure function of its keys' states and the time. The port packs the commands for a key,
 //! or for several keys of one slot, into a register program. The core runs that atomically without
 //! looking inside. docs/redis.md describes what clients see.
+//!
+//! The *proposer* is the replica that runs all requests for a partition's registers. A *slot* is a Redis Cluster hash
+//! slot. A program consists of *blocks*, each of which is one command or one transaction.
 
 mod channels;
 pub mod client;

@@ -31,7 +31,8 @@ use super::{error_wire, parser};
 const SLACK_BYTES: usize = 8 << 20;
 /// No block has this many commands, so a message's index has room for the flag.
 const SHARDED: u64 = 1 << 32;
-/// The feature level that every program states: that of the newest Redis command.
+/// The feature level that every program states: that of the newest Redis command. This decoder ignores it, but it is
+/// part of the released format, in which older proposers allow commands by that number.
 const STATED_LEVEL: u16 = 7;
 
 const COMMANDS: u8 = 0;
@@ -64,12 +65,13 @@ pub enum Block {
     },
     /// Gives the key a version, also if it has never existed. It must be the only block.
     Watch,
-    /// Replies with the key's type, expiry and value, or not at all if it is absent.
+    /// Replies with the key's type, expiry and value, or not at all if it is absent. `Restore` stores such a reply. The
+    /// port uses both to rename a key across slots.
     Dump,
     Restore(Bytes),
 }
 
-/// What happens to the messages of a block.
+/// What happens to the pub/sub messages of a block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Messages {
     /// The port publishes them once it has the output.

@@ -173,6 +173,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Takes in what `node` showed for `key`: the values' hashes, or none if the read failed.
+    /// A failed read returns `Finding::Free`, but counts as unread, so the verdict is not clean.
     pub fn answer(&mut self, node: usize, key: &[u8], values: Option<&[u64]>) -> Finding {
         let Some((key, history)) = self.histories.get_key_value(key) else {
             self.verdict.phantom.entry(key.to_vec()).or_default().push(node);

@@ -147,8 +147,8 @@ impl<'a, S> Call<'a, S> {
         let all = nodes.all();
         let is_only_address = all.len() == 1;
         nodes.choose_cluster(&all, options, self.until).await?;
-        // A refusal at the door does not count as an attempt while another node may be left. Behind
-        // a load balancer, the number of nodes is not known.
+        // `free` counts the nodes that may turn the call away without using up an attempt. Behind a load balancer the
+        // number of nodes is unknown, so it is at least the number of retries.
         let mut free = all.len().max(options.attempts as usize) - 1;
         let (mut tried, mut attempts, mut awaits_quorum) = (Vec::new(), 0, false);
         let (mut told, mut doubt) = (None::<Error>, None::<Error>);
@@ -165,7 +165,8 @@ impl<'a, S> Call<'a, S> {
                     Err(failed) => failed,
                 };
             all[at].note_error(&error);
-            // A late refusal counts, so that slow nodes get more patience.
+            // A prompt refusal for lack of a quorum uses up no attempt, so the call waits for one until its timeout. A
+            // late refusal counts, so that slow nodes get more patience.
             let is_prompt = waits_out(&error, options) && sent.elapsed() < patience / 2;
             awaits_quorum |= is_prompt;
             if is_prompt || (is_turned_away && (awaits_quorum || free > 0)) {
@@ -176,6 +177,7 @@ impl<'a, S> Call<'a, S> {
             if !error.outcome_is_known() {
                 doubt = Some(error.clone());
             }
+            // An unguarded write is never resent once its outcome is in doubt, because it could take effect twice.
             let may_help = is_transient(&error) || nodes.dialer.was_outdated(credentials, &error);
             if !may_help
                 || self.client.leaves_to_throttle(&error, tried.len())
@@ -242,10 +244,13 @@ impl<'a, S> Call<'a, S> {
         let is_watch = matches!(self.kind, Kind::Watch(_));
         let mut link = node.links.next(is_watch);
         let mut result = self.attempt(node, &link, patience, send).await;
+        // A connection that had already ended is no fault of the node, so the node gets another try on a new link.
         if link.is_spent() && result.as_ref().is_err_and(|failed| failed.is_turned_away) {
             link = node.links.next(is_watch);
             result = self.attempt(node, &link, patience, send).await;
         }
+        // A retired link lets a load balancer choose another node. With one address, that is also the only way to leave
+        // a node without a quorum.
         let error = result.as_ref().err().map(|failed| &failed.error);
         if let Some(error) = error.filter(|error| error.blames_the_node()) {
             nodes.failed(node, error);
@@ -277,6 +282,7 @@ impl<'a, S> Call<'a, S> {
         let start_by = if self.kind.expires() { end } else { self.until };
         let deadline = reading.and_then(|it| it.deadline(start_by));
         let (mut request, limit) = (Request::new(deadline), time_until(end));
+        // A gRPC timeout would apply to the whole stream, which outlives this attempt.
         if self.kind != Kind::Scan {
             request.set_timeout(limit);
         }

@@ -145,6 +145,7 @@ impl Lock {
         self.renewal.abort();
         self.is_released = true;
         let Answered { response, doubt } = self.holder.clone().delete().await?;
+        // An earlier attempt with an unknown outcome may have deleted the register, and so failed this one's condition.
         Ok(was_held && (response.succeeded || doubt.is_some()))
     }
 }

@@ -3,6 +3,9 @@
 //! A register and an ordinary key of the same name are unrelated. `docs/registers.md` is the guide.
 //! The registers of a [`Group`] can be changed in one transaction, and read in order.
 //!
+//! Names with the same *hash tag*, the text in braces, share a *slot* and can change together, as in Redis Cluster. A
+//! *torn* result may show half of a transaction.
+//!
 //! Writes carry no request ID, so the client resends one only if that cannot apply it twice. After
 //! any other timeout or broken connection, [`Error::outcome_is_known`] is false.
 //!

@@ -23,13 +23,13 @@ pub struct GroupReport {
 }
 
 impl GroupReport {
-    /// Whether a node has reported a group or a partition.
+    /// Whether a node has reported a group or a partition that may show half of a transaction.
     #[doc(hidden)]
     pub fn is_torn(&self) -> bool {
         !self.changed.is_empty() || self.split_partitions > 0
     }
 
-    /// Takes the report out of the page's token, if its node `makes_reports`.
+    /// A node that `makes_reports` wraps each page token in a report. This records it, and leaves the ordinary token.
     pub(super) fn on_page(
         &mut self,
         page: &mut RegisterScanResponse,

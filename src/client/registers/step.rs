@@ -191,6 +191,7 @@ impl Step {
 
     pub(super) fn outcome(self, result: TransactResult, succeeded: bool) -> StepOutcome {
         let TransactResult { state, condition_failed, deleted, deleted_items } = result;
+        // The result of a successful set leaves out the value, so it is filled in from the step.
         let mut register = state.and_then(Register::of);
         if let (true, Some(register), Some(Operation::Set(value))) =
             (succeeded, &mut register, self.operation)

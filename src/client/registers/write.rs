@@ -152,6 +152,7 @@ impl Write {
         let Answered { response, doubt } =
             call.run(|stub, request| self.attempt(key.clone(), ttl_ms, stub, request)).await?;
         let RegisterWriteResponse { succeeded, state, deleted, .. } = response;
+        // The response to a successful set leaves out the value, so it is filled in from the request.
         let mut register = state.and_then(Register::of);
         if let (true, Some(register), Operation::Set(value)) =
             (succeeded, &mut register, self.operation)

@@ -96,7 +96,7 @@ impl Root {
         Arc::new(Self { der, certificate, is_used: AtomicBool::new(false) })
     }
 
-    /// Records that a certificate of this CA was accepted.
+    /// Records that a certificate of this CA was accepted, so that a node can tell which CAs of its bundle are in use.
     pub(crate) fn mark_used(&self) {
         self.is_used.store(true, Ordering::Relaxed);
     }

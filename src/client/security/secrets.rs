@@ -119,6 +119,8 @@ fn url_suffix(word: &str) -> Option<usize> {
         .then_some(word.len() - rest.len() + start)
 }
 
+/// Whether a word looks like a generated secret: 64 hexadecimal digits, a gossip key with its padding, or long base64
+/// in mixed case. A long word that starts with a slash is taken for a path.
 fn is_random(word: &str, is_padded: bool) -> bool {
     let has_many = |is: fn(&u8) -> bool| word.bytes().filter(is).count() * 6 >= word.len();
     let is_mixed = has_many(u8::is_ascii_uppercase) && has_many(u8::is_ascii_lowercase);

@@ -56,6 +56,7 @@ impl Sections {
                 },
             }
         }
+        // A file can also be cut off inside a BEGIN line, before any section is open.
         match (open, lines(&text).last()) {
             (Some(section), _) => Err(section.truncated()),
             (None, Some((number, last))) if !last.is_empty() && BEGIN.starts_with(last) => {

@@ -31,6 +31,7 @@ pub(crate) fn signers(
         .into());
     }
     let (signed, signature) = (leaf.tbs_certificate.as_ref(), &leaf.signature_value.data);
+    // A version 1 root has no extensions, so it cannot be marked as a CA.
     let (mut signers, mut is_constrained) = (Vec::new(), false);
     for root in
         roots.cas.iter().filter(|root| root.certificate.is_ca || root.certificate.is_version_1)

@@ -2,6 +2,9 @@
 //!
 //! A collection is cut into pages when a command first needs its items, and joined once at the end. A
 //! clone shares the pages.
+//!
+//! The time is a range while the members' clocks disagree: a TTL counts from its latest end, and a point in time has
+//! passed once its earliest end has. The core may add a *margin* to an expiry for that skew.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

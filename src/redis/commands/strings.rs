@@ -163,6 +163,7 @@ pub(crate) fn get_and_delete(entry: &mut KeyEntry) -> Outcome {
 pub(crate) fn get_and_expire(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     let options = Some(Options::parse(&args[2..])?).filter(|it| !it.reads()).ok_or(SYNTAX)?;
     let (expiry, old) = (options.expiry(args, entry.now())?, get(entry)?);
+    // PERSIST on a key without an expiry must not count as a change.
     if options.ttl.is_some() && expiry.or(entry.expiry()).is_some() {
         entry.set_expiry(expiry, options.is_absolute());
     }

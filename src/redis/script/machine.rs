@@ -163,6 +163,7 @@ impl Machine {
         if let Some(refusal) = running.refusal {
             return Err(refusal);
         }
+        // `start` catches the script's errors, and refusals have returned above, so only an allocation can have failed.
         let reply = match result.map_err(|_| out_of_memory())? {
             (true, value) => {
                 to_reply(&value, &mut { running.allowance.room }, 0).ok_or_else(|| {

@@ -118,6 +118,7 @@ impl Running {
             return Err(undeclared_key());
         }
         let reply = command.run_on(&mut self.keyspace, &args)?;
+        // The reply to a write needs no limit, because it holds no more than its keys did.
         let fits = command.writes() || reply.size() <= self.allowance.room;
         if fits { Ok(reply) } else { Err(TOO_LARGE) }
     }

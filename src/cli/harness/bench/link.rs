@@ -157,6 +157,7 @@ macro_rules! send {
     }};
 }
 
+/// Reads set `latest`, so that a key with concurrent values counts as read instead of failing with a conflict.
 impl Link for Grpc {
     async fn get(&mut self, key: Bytes, level: Consistency) -> Result<Option<Bytes>, Status> {
         let request = proto::GetRequest {

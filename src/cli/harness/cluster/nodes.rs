@@ -190,6 +190,7 @@ impl Cluster {
                     Err(error) => Some(format!("is not responding ({error})")),
                 };
                 reasons.extend(reason.map(|reason| format!("{} {reason}", self.place(node).name)));
+                // One reason is enough to keep waiting. Only the last round asks every node, for the error message.
                 if !reasons.is_empty() && !is_late {
                     break;
                 }

@@ -213,7 +213,8 @@ fn split_section<'a>(header: &str, sections: &'a str) -> (&'a str, &'a str) {
     rest.split_at(rest.find("\n[").map_or(rest.len(), |at| at + 1))
 }
 
-/// Whether a variable of the environment would override what a node's own file says.
+/// Whether a variable of the environment would override what a node's own file says. That file leaves
+/// `replication.min_zones` and `replication.sloppy` unset, so those pass.
 fn is_overriding(variable: &str) -> bool {
     let Some(key) = variable.strip_prefix("COTERIE__") else {
         return variable == coterie_node::config::SECURITY_DIR;

@@ -11,7 +11,8 @@ use super::place::PORT_STEP;
 pub enum RedisPorts {
     /// No node serves them.
     Closed,
-    /// Each node decides at every start. A copy of its configuration can run on other ports.
+    /// Each node derives the port from its client port at every start, so a copy of its configuration can run on other
+    /// ports.
     Auto,
     /// Node 0 listens at this address, and the others in steps from it.
     From(SocketAddr),

@@ -23,6 +23,8 @@ impl Plan {
         if nodes == existing {
             return Ok(None);
         }
+        // Fewer nodes can run if they are a majority. Their configuration is written again with a replication factor
+        // that depends on their number, so that factor must stay the same.
         let same_replicas = Self { nodes: existing, ..self.clone() }.replicas() == self.replicas();
         if nodes < existing && nodes > existing / 2 && same_replicas {
             let warning =
@@ -63,6 +65,7 @@ impl Plan {
         }
         // The last nodes may have been wiped, so the previous run's configuration counts too.
         let previous = Config::load(&[self.dir.join("node-0.toml")], [], &[]);
+        // Loading derives the initial members, `founders`, from the file's `bootstrap.expect`.
         let previous = previous.map_or(0, |settings| settings.bootstrap.founders.len());
         Some(members.max(u16::try_from(previous).unwrap_or(0))).filter(|&nodes| nodes > 0)
     }

@@ -117,6 +117,7 @@ pub async fn run(
     }
     outage.repaired =
         sum(&counters(&cluster.status_client(), &addresses).await, |c| c.repairs_sent);
+    // These two workloads check their own keys while the mixed load is read back.
     let (plain, count) = (tokio::spawn(plain.finish()), tokio::spawn(counting.finish()));
 
     let histories = mixed::histories(writers);
@@ -125,6 +126,7 @@ pub async fn run(
         "read every key back through each of the {nodes} nodes ({})",
         term::count(verdict.reads, "read")
     ));
+    // Quorum reads can succeed without the restarted node's copy, so the writes that it missed are also read at ONE.
     let keys = written_during(&histories, &outage);
     let total = keys.len() as u64;
     let held = verify::held_alone(&histories, keys, &addresses[outage.victim], &story).await?;

@@ -63,7 +63,7 @@ async fn read(client: &Client, key: &[u8]) -> Result<Vec<u64>, coterie_client::E
 }
 
 /// How many of `keys` a node answers correctly when it asks no more than one replica, itself if it
-/// is a replica: what handoff has brought to it.
+/// is a replica. This shows what hinted handoff or read repair has brought to it.
 ///
 /// # Errors
 /// If a client cannot be made.

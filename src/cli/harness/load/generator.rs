@@ -97,6 +97,7 @@ impl<O: Operation, R: Recorder<O::Output>> Load<O, R> {
                     due = schedule.recv() => due,
                 };
                 let Some(due) = due else { break };
+                // Closing the schedule lets the loop end once it has drained the requests that are due.
                 if shared.stop.is_cancelled() {
                     schedule.close();
                 }

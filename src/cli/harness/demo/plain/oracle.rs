@@ -87,6 +87,7 @@ impl Oracle {
         self.tally.reads += 1;
         let last = writes.iter().rposition(|write| write.reply != Reply::Unknown);
         let Some(last) = last else { return };
+        // A later write with an unknown outcome may have been applied, so its result is allowed too.
         if writes[last..].iter().any(|write| write.allows(found, time)) {
             return;
         }
