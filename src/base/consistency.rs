@@ -5,7 +5,7 @@
 pub enum Consistency {
     /// One.
     One,
-    /// A majority of N; never of those that happen to live.
+    /// A majority of all N replicas, however many of them are up.
     Quorum,
     /// All N.
     All,

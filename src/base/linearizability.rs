@@ -198,6 +198,8 @@ impl Search<'_> {
     /// False if another pending call must go first, or can do the same and ends sooner.
     fn is_next(&self, at: usize, used: Slots) -> bool {
         let call = &self.calls[at];
+        // Versions rise, so of two answered writes the one with the lower version goes first. A delete answers with 0,
+        // which says nothing about its order.
         !self.pending(used).any(|(_, other)| match (&call.output, &self.calls[other].output) {
             (Some(Output::Wrote { version, .. }), Some(Output::Wrote { version: first, .. })) => {
                 (1..*version).contains(first)

@@ -49,7 +49,8 @@ pub fn encode(group: &[u8], sort: &[u8]) -> Result<Bytes, InvalidName> {
     Ok([group, b"{", group, b"}", sort].concat().into())
 }
 
-/// The name that stands for all items of a group, or else for all other registers with a hash tag.
+/// The name of a *unit*, which a restore writes atomically: all items of a group, or else all other registers with a
+/// hash tag.
 pub fn unit_name(tag: &[u8], is_group: bool) -> Bytes {
     [if is_group { tag } else { &[] }, b"{", tag, b"}"].concat().into()
 }

@@ -43,7 +43,7 @@ pub struct Partition(pub u16);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Stamp(pub u64);
 
-/// One actor epoch of one node over one partition. It never issues a dot twice.
+/// The ID under which one node writes to one partition, for one actor epoch. It never issues a dot twice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Actor(pub u64);
 
@@ -70,15 +70,15 @@ pub struct RecordHash(pub u128);
 )]
 pub struct CommitNumber(pub u64);
 
-/// The number of a round of collection of one partition; 0 before the first. What travels names the
-/// lowest that it was formed from.
+/// The number of a tombstone GC round of one partition; 0 before the first. A copy of a record carries the lowest round
+/// of anything that it was built from, so that a replica can refuse one from before a tombstone was removed.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
 )]
 pub struct RoundNumber(pub u64);
 
 impl RoundNumber {
-    /// Above every round: the lowest one of nothing.
+    /// Above every round, so it is the starting value when taking the lowest of several.
     pub const MAX: Self = Self(u64::MAX);
 }
 
@@ -136,7 +136,7 @@ pub enum Invalid {
     /// Keys have 1 to 4096 bytes.
     #[error("a key must be 1 to {KEY_BYTES_MAX} bytes long, but this one is {0}")]
     KeyLength(usize),
-    /// Names are DNS labels.
+    /// Names are no longer than a DNS label, and have only the characters that the message lists.
     #[error(
         "a name must be 1 to {NAME_BYTES_MAX} characters from a-z, 0-9, '-', '_' and '.', not \
          `{0}`"

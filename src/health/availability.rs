@@ -111,6 +111,7 @@ impl Availability {
         let mut replicas: Vec<usize> = replicas.copied().collect();
         replicas.cold_sort();
         replicas.dedup();
+        // A connected node that could not be asked counts as in sync, unless hints for it show otherwise.
         let is_in_sync = |at: usize| {
             let node = &self.nodes[at];
             let is_assumed = node.evidence == Evidence::Connection && node.pending_hints == 0;
@@ -120,6 +121,7 @@ impl Availability {
                 && !is_rebuilding
                 && !self.lag.is_behind(&self.nodes, at, partition, &[])
         };
+        // A node that no member reaches is itself the missing one, so its failure to reach the others is ignored.
         let is_cut_off = |at: usize| {
             let mut others = replicas.iter().map(|&other| &self.nodes[other]);
             others.any(|other| other.takes_requests() && !other.reaches[at] && !other.is_isolated)
@@ -153,7 +155,9 @@ impl Availability {
 
     /// How many partitions would be unavailable if the `lost` nodes failed.
     pub(super) fn unavailable_without(&self, lost: &[usize]) -> u32 {
-        // Every node runs this in the background, so healthy partitions take shortcuts.
+        // Every node runs this in the background, so healthy partitions take shortcuts. With one live version, a fully
+        // replicated partition stays available if it loses no replica. It has no rebuild either, so all such partitions
+        // with the same replicas have the same answer.
         let mut by_replicas = FxHashMap::default();
         let unavailable = self.quorums(Standard::Serving, lost).filter(|it| {
             if self.versions.len() > 1
@@ -289,6 +293,7 @@ impl Quorums<'_> {
         if node.coordinates != Coordinates::Everything {
             return read;
         }
+        // An unconfirmed node takes no part in strict requests, so strict writes through it fail.
         if !node.is_confirmed {
             return -1;
         }

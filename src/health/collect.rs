@@ -88,7 +88,7 @@ fn no_response(limit: Duration) -> String {
 
 fn checked(member: &MemberStatus, cluster: &str, report: NodeReport) -> Result<NodeReport, String> {
     check_identity(member, cluster, report.status.as_ref().ok_or("its report has no status")?)?;
-    // Behind a load balancer, each call for a report can reach another node.
+    // The other parts of the report that name a node must name the same one as its status.
     let is_mixed = report.hints.as_ref().is_some_and(|hints| hints.name != member.name)
         || report.inspect.as_ref().is_some_and(|found| found.node_id != member.node_id);
     if is_mixed {

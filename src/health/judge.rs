@@ -27,7 +27,7 @@ const OBSERVERS_MAX: usize = 6;
 
 /// The verdict on a cluster, and the state of each partition that it rests on.
 pub struct Judgement {
-    /// Without its capacity, which is costly to compute and changes no verdict.
+    /// `judge` leaves its capacity unset, because that is costly to compute and changes no verdict.
     pub health: ClusterHealth,
     pub availability: Availability,
 }
@@ -75,6 +75,8 @@ fn judge_nodes(
     let median = skew::median(view);
     let judge_node = |node: &NodeView| {
         let replica = availability.node(&node.member().name);
+        // Without a placement, no node is known to be outside the ring. A replacement never counts as outside, because
+        // the member that it replaces is missing until it is admitted.
         let is_outside_ring = !availability.nodes().is_empty()
             && replica.is_none()
             && !node.status().is_some_and(StatusResponse::is_replacement);
@@ -203,7 +205,8 @@ fn namesake_warning(address: &str) -> String {
     )
 }
 
-/// What makes a member refuse requests although it is ready, a rollback, and a namesake that it has met.
+/// What makes a member refuse requests although it is ready, a rollback, and a *namesake* that it has met: a node of
+/// another cluster with the same name.
 fn reported_troubles(report: &NodeReport) -> Vec<String> {
     let mut troubles = Vec::new();
     let is_ready = report.status.as_ref().is_some_and(|status| status.ready);
@@ -265,7 +268,7 @@ fn own_troubles(asked: &StatusResponse, status: &StatusResponse) -> Vec<String> 
              directory to rebuild it from the other replicas"
         ));
     }
-    // The sentence of a lost disk says it, and more.
+    // If `status.rebuilding` is set, it has already described the rebuild above.
     let rebuilds = |repair: &&Repair| {
         // A node that waits to join is a replica of nothing yet.
         repair.rebuilding > 0 && repair.partitions > 0 && status.rebuilding.is_empty()
@@ -304,7 +307,8 @@ fn verdict(
         needs_operator(view).or_else(|| (!groups.is_empty()).then(|| groups.join("; "))).or_else(
             || (counts.unavailable > 0).then(|| format!("too few replicas are in sync{rule}")),
         );
-    // A hint for a node outside the ring is no warning about any member.
+    // Hints can be pending without a warning about any member: their target may be outside the ring, and those that a
+    // ring change explains appear only in a note.
     let has_hints = view.statuses().any(|it| it.counters.unwrap_or_default().hints_held > 0)
         || nodes.iter().any(|node| !node.note.is_empty());
     let all = match nodes.len() {

@@ -98,7 +98,8 @@ impl SpaceLag {
         (missed > 0).then(|| count(missed, "partition"))
     }
 
-    /// Whether a node has missed a write, or has yet to be compared with a peer that `counts`.
+    /// Whether a node has missed a write, or has yet to be compared with a peer that `counts`. A peer that is known to
+    /// have missed a write explains the difference itself, so it casts no doubt on this node.
     fn is_behind(&self, at: usize, partition: usize, counts: impl Fn(usize) -> bool) -> bool {
         let has_missed = |node| self.missed.contains(&(node, partition));
         let mut peers = self.unverified.range((at, partition, 0)..(at, partition + 1, 0));
@@ -106,7 +107,8 @@ impl SpaceLag {
     }
 }
 
-/// A comparison with any other node may never end, which must not count against its peers.
+/// Whether a node can finish a comparison. With one that is down, full, unconfirmed or slow, it may never end, and that
+/// must not count against its peers.
 fn is_sound(node: &Node) -> bool {
     node.serves == Serves::Everything && node.is_confirmed && node.slow_according_to.is_empty()
 }

@@ -10,6 +10,17 @@
 //!
 //! The node that receives a request judges. A CLI only renders the result.
 //! Everything except `collect` is pure, apart from a cache in `capacity`.
+//!
+//! Terms that the modules share:
+//!
+//! - The *collecting node* is the one that was asked. Its own status is `view.asked()`.
+//! - A *placement version* assigns each partition its replicas. Several are *live* during a ring change: reads use one,
+//!   and writes need a quorum in each. `home` says that a node is a member of a live version.
+//! - A *replacement* has a member's name and a new node ID, and waits to be admitted in its place.
+//! - A *strict* request always needs a majority of the replicas. A *register* is a key that uses Paxos.
+//! - A restarted node is *confirmed* once its peers have checked that its disk was not rolled back. One of them must be
+//!   a *witness*: a member that was connected to it when it stopped.
+//! - *Healing* copies a dead member's data and removes it, without an operator.
 
 pub mod advice;
 mod answer;

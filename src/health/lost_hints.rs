@@ -10,6 +10,8 @@ use coterie_protocol::ring::Placement;
 pub fn risk(view: &ClusterView, ring: &Placement, name: &str) -> Option<String> {
     // A name that is already removed is no longer listed.
     view.asked().members.iter().find(|member| member.home && member.name == name)?;
+    // A node that has never seen `name` started after it died, and one that does not answer proves nothing. The risk
+    // exists if that holds for all other replicas of one of the partitions of `name`.
     let is_seen = |member: &MemberStatus| member.name == name && member.state != "unknown";
     let has_seen = |status: &&StatusResponse| status.members.iter().any(is_seen);
     let witnesses: Vec<&str> = view.statuses().filter(has_seen).map(|it| &*it.name).collect();

@@ -28,7 +28,8 @@ fn waits_for(repair: &Repair, name: &str) -> bool {
     repair.waits_for.iter().any(|replica| replica == name)
 }
 
-/// Members that are there with another node ID, which does not have their place yet.
+/// A risk for each other member that runs with a new node ID and is not admitted yet. It still has to be rebuilt, and
+/// may need the data of `name` for that.
 fn claimants<'a>(members: &'a [MemberStatus], name: &'a str) -> impl Iterator<Item = String> + 'a {
     let is_replica = |name: &str| members.iter().any(|member| member.home && member.name == name);
     let comes = members.iter().filter(|member| !member.home && member.reachable);

@@ -50,6 +50,7 @@ pub(crate) fn merge(all: impl Iterator<Item = RedisRefusal>) -> Vec<RedisRefusal
             None => merged.push((rank, refusal)),
         }
     }
+    // Refusals that client libraries provoke routinely come last, so that they crowd out no others.
     merged.cold_sort_by_key(|(rank, it)| (it.is_probe, *rank));
     merged.into_iter().take(LISTED_MAX).map(|it| it.1).collect()
 }

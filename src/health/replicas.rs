@@ -63,7 +63,7 @@ pub struct Node {
     pub(super) evidence: Evidence,
     pub(super) coordinates: Coordinates,
     pub(super) serves: Serves,
-    /// Whether it may take part in strict requests.
+    /// Whether it may take part in strict requests. It is assumed of a node that has not reported.
     pub(super) is_confirmed: bool,
     pub(super) rebuilding: Rebuilding,
     /// Why none of its replicas is known to be in sync, as the rest of a sentence about it.
@@ -118,7 +118,9 @@ pub(super) enum Rebuilding {
 }
 
 impl Layout {
-    /// Those of the collecting node's `placements` that were live when it took its status.
+    /// Those of the collecting node's `placements` that were live when it took its status. The placements are read
+    /// later, so a ring change may have retired all of those. All `placements` are used then, because an empty result
+    /// would be judged as a cluster that has not bootstrapped.
     pub(super) fn live(view: &ClusterView, placements: &[Arc<Placement>]) -> Vec<Self> {
         let live = view.asked().change.as_ref().map_or(&[][..], |change| &change.live);
         let was_live = |placement: &&Arc<Placement>| live.contains(&placement.tag.to_string());
@@ -276,11 +278,14 @@ impl Reports<'_> {
     }
 
     fn add_report(&self, node: &mut Node, report: &NodeReport, status: &StatusResponse) {
+        // A node always sends `state`, but the field is optional in the message. Without it, the node counts as
+        // confirmed, and its status has to show a rebuild, a full disk or failed reads.
         let (asked, state) = (self.view.asked(), report.replica.as_ref());
         node.replica_lag = self.replica_lag(report);
         node.slow_according_to = self.slow_according_to(&status.node_id);
         node.is_confirmed = state.is_none_or(|state| state.is_confirmed);
         node.rebuilding = Rebuilding::new(status, state);
+        // A node that is joining or leaving is not ready for clients, but still serves its replicas.
         let is_replica = status.is_up() || status.waits_for_ring_change();
         let is_full = state.is_some_and(|it| it.is_disk_full)
             || status.not_ready_cause() == NotReadyCause::DiskFull;
@@ -292,6 +297,8 @@ impl Reports<'_> {
             (false, _) => Serves::Nothing,
         };
         let failed_reads = status.counters.unwrap_or_default().store_reads_failed;
+        // `fails_reads` means a failure within the last minute, so the node counts as not serving. The counter covers
+        // its whole uptime, and cannot show that reads still fail. It only keeps the node from counting as in sync.
         let is_unreadable = fails_reads || (state.is_none() && failed_reads > 0);
         let is_placed = shares_placement(asked, status);
         node.is_dependable = is_replica
@@ -362,6 +369,7 @@ impl Reports<'_> {
         (reads.or(writes.first().copied()).unwrap_or(0), writes)
     }
 
+    /// The hints that all nodes hold for `target`. A report has `hints` only on request, and else has the counters.
     fn pending_hints(&self, target: &str) -> u64 {
         let held = |(_, report): (_, &NodeReport)| {
             let targets = report.hints.as_ref().map_or(&report.peers().hints, |it| &it.targets);

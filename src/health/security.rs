@@ -55,6 +55,7 @@ pub(super) fn add_warnings(health: &mut ClusterHealth, view: &ClusterView) {
     health.security_warnings = affected.into_iter().map(warning).collect();
 }
 
+/// A node without security is a concern only if another node has it.
 fn concerns(report: &NodeReport, is_cluster_secured: bool) -> Vec<Concern> {
     let Some(security) = &report.security else {
         return is_cluster_secured.then_some(Concern::Off).into_iter().collect();

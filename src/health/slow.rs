@@ -6,7 +6,7 @@ use coterie_proto::{MemberStatus, NodeReport};
 /// The names of the nodes whose word makes the node `id` slow. It is not slow if there are none.
 ///
 /// To a node with a bad link, all its peers look slow. A node's word about another therefore counts
-/// only if fewer nodes say the same of it.
+/// only if fewer nodes say the same of it, and it does not find itself slow. Its word about itself always counts.
 pub(super) fn witnesses(id: &str, reports: &[(&MemberStatus, &NodeReport)]) -> Vec<String> {
     let names = |report: &NodeReport, id: &str| report.peers().slow.iter().any(|slow| slow == id);
     let votes = |id: &str| reports.iter().filter(|(_, report)| names(report, id)).count();

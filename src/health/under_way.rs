@@ -84,7 +84,7 @@ impl UnderWay {
         Some(sum)
     }
 
-    /// The change of a verdict.
+    /// The change in a verdict's view, with the remedies that its capacity implies.
     pub(super) fn explained(health: &ClusterHealth) -> Option<Self> {
         Some(Self::in_view(health.view())?.explained_by(health.capacity()))
     }
@@ -94,7 +94,7 @@ impl UnderWay {
         self.partitions_left
     }
 
-    /// The same, with remedies that take disk space and healing into account.
+    /// The change, with remedies that take disk space and healing into account.
     #[must_use]
     pub fn explained_by(mut self, capacity: &Capacity) -> Self {
         for held in &mut self.waits {
@@ -115,7 +115,7 @@ impl UnderWay {
         format!("from version {} to {}", number(self.live.first()), number(self.live.last()))
     }
 
-    /// What is the same for as long as nobody comes further.
+    /// How many members have reached each stage. The text changes only when one of them advances.
     pub fn stage(&self) -> String {
         let Self { members, acked, synced, reading, .. } = self;
         format!(

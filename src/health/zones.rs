@@ -11,6 +11,7 @@ use super::replicas::needs_two_zones;
 /// `None` if no member has a zone.
 pub(super) fn tolerance(view: &ClusterView, cluster: &Availability) -> Option<ZoneTolerance> {
     let zones: SmallSet<&str> = cluster.nodes().iter().map(|it| it.zone.as_str()).collect();
+    // The empty name sorts first, so the last one is empty only if no member has a zone.
     zones.last().filter(|zone| !zone.is_empty())?;
     let loss = |zone: &&str| ZoneLoss {
         name: (*zone).to_owned(),

@@ -64,7 +64,7 @@ struct Tail {
     scan: Scan,
     /// The newest note in them, or else in the tables.
     note: Option<FlushNote>,
-    /// The keyspaces in which they store a value.
+    /// The keyspaces in which they store a value. `check` adds those of the journals that it skips.
     written: SmallSet<u64>,
 }
 
@@ -130,6 +130,8 @@ impl Engine<'_> {
             return Ok(Err(loss));
         }
         let has_deleted_journal = tail.scan.start.is_some_and(|start| start.journal > 0);
+        // Without a note, only sequence numbers can show that the tables have the records of the deleted journals.
+        // Their failure to show it proves no loss, because the records may not have been written to for a while.
         let is_unproven = tail.note.is_none()
             && has_deleted_journal
             && !self.reaches(self.id(Space::Records), &tail)?;
@@ -186,6 +188,8 @@ impl Engine<'_> {
     /// Proof that the tables have every write that precedes these journals.
     fn has_all_before(&self, tail: &Tail) -> Result<bool, TableError> {
         let Some(start) = tail.scan.start else { return Ok(false) };
+        // Each keyspace needs one of three proofs: it has the table list of a note that was made after the skipped
+        // journals were deleted; it is not the records and shows no sign of use; or its tables reach these journals.
         let note = tail.note.filter(|note| note.oldest_journal >= start.journal);
         for (at, id) in self.noted_ids().into_iter().enumerate() {
             let Some(id) = id else { continue };

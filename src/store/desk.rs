@@ -52,7 +52,8 @@ struct Member {
     id: u64,
     /// How many of the batch's changes are its own.
     length: usize,
-    /// Its entry of the change log, which the batch holds as part of a larger change.
+    /// Its entry in the change log of the Merkle trees. The batch joins such entries into fewer changes, so this copy
+    /// is needed to restore the submission if the batch is split.
     logged: Option<Change>,
 }
 
@@ -75,7 +76,8 @@ pub(super) struct Desk {
     members: Vec<Member>,
     /// Whether the batch needs an fsync even with buffered durability.
     must_sync: bool,
-    /// Whether the disk has refused the last batch that adds data. A batch then holds submissions of one [`Demand`].
+    /// Whether the disk has refused the last batch that adds data. A batch then holds submissions of one [`Demand`], so
+    /// that deletes and metadata, which a full disk still accepts, are not refused together with values.
     is_full: bool,
 }
 
@@ -156,6 +158,8 @@ impl Desk {
                 if self.members.iter().any(|member| member.source != NOTES && member.length > 0) {
                     self.last_but_notes = number;
                 }
+                // With buffered durability, even a batch that was fsynced is published only by the next `sync`. That is
+                // safe, because the synced number is a lower bound.
                 match self.durability {
                     Durability::Fsync => self.shared.set_synced(point, self.last_but_notes),
                     Durability::Buffered => {

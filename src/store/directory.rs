@@ -203,6 +203,7 @@ impl DataDirectory {
         let lock = lock_in_time(path)?;
         // Checked again under the lock, because another process may have changed the directory meanwhile.
         if recognise(path)? != Recognised::Ours {
+            // An older directory needs no conversion. It only gets the number at which older builds refuse it.
             let text = format!("{FORMAT_TEXT}{FORMAT_VERSION}\n");
             write(&path.join(FORMAT), text.as_bytes())?;
         }

@@ -5,7 +5,8 @@ use std::path::Path;
 
 use super::directory::replace;
 
-/// A fact that is known without the engine, because an empty file stands for it.
+/// A fact that is known without the engine, because an empty file stands for it. It therefore survives when the engine
+/// is lost or quarantined.
 #[derive(Clone, Copy, Debug)]
 pub enum Flag {
     /// The node last ran with security enforced.

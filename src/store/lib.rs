@@ -17,6 +17,17 @@
 //! - mark ≤ synced commit ≤ newest commit; an acknowledgement does not wait for the mark;
 //! - a directory that recovers to less than its mark is never served under its old node ID;
 //! - after a failed write nothing is acknowledged any more.
+//!
+//! Terms that the modules share:
+//!
+//! - The *engine* is fjall, an LSM tree. A *keyspace* is one of its maps, a *table* is one of its sorted files, and the
+//!   *journal* is the write-ahead log of all keyspaces.
+//! - The *mark* is the file `MARK`, which records a commit that is known to be synced.
+//! - A large record is a *separated value*, in a keyspace of its own. A *stub* takes its place among the records, and
+//!   holds its *outline*: its hash and its versions, without the values.
+//! - A *flush note* is an entry of the metadata that names the table lists on which the journal relies.
+//! - A *view* is a copy of a keyspace's list of memtables and tables, which reads use without the engine's locks.
+//! - The *ballast* is a file that holds disk space back, for the time when the disk is full.
 
 mod admission;
 mod background;

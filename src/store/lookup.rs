@@ -46,6 +46,8 @@ impl<'a> Lookup<'a> {
         }
         // A key's newest version comes first, so it is in the first block that can hold the key.
         let Some(listed) = blocks.find(self.key)? else { return Ok(None) };
+        // An outline lacks the value of the block's last entry, so it serves only the other keys. If the block has no
+        // other entry, the index already proves that the key is absent.
         let block = if listed.last_key() == self.key {
             blocks.data(listed.handle, Keep::All)?
         } else if blocks.are_single_entries() {

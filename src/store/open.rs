@@ -135,6 +135,8 @@ pub fn open_or_rebuild(
         Err(error @ MarkError::Io { .. }) => return Err(OpenError::Mark(error)),
     };
     let engine = directory.engine();
+    // An engine that has passed verification, and only ends early or lacks its mark or number, keeps its data. One with
+    // damaged files is quarantined, because opening it could silently drop more.
     let is_unsound = match loss {
         Loss::DamagedJournal { .. }
         | Loss::DisorderedJournal { .. }
@@ -200,6 +202,8 @@ pub fn open_for_recovery(
                 DirectoryError::Missing { .. } | DirectoryError::Damaged { .. },
             )) => {}
             Err(OpenError::Engine { directory, source }) if is_damage(&source) => {
+                // The marker moves into the quarantined engine, so that a recovery copies its records instead of
+                // sharing its tables.
                 let noted = std::fs::write(corrupt(&engine), b"");
                 noted.map_err(|source| OpenError::Quarantine { directory, source })?;
             }

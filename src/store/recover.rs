@@ -120,6 +120,7 @@ impl Recovery<'_> {
             point.clock = point.clock.max(source.clock);
         }
         let point = CommitPoint { number: CommitNumber(point.number.0 + 1), ..point };
+        // The new engine has no earlier commit. With a higher `synced`, the check at startup would report a gap.
         let point = BatchPoint { point, synced: CommitNumber(0) }.encode(opened.directory.secret());
         let mut last = self.control;
         last.push(Change { space: Space::Meta, key: COMMIT_KEY.into(), value: Some(point) });

@@ -12,7 +12,8 @@
 //! ```
 //!
 //! An entry that is larger than a block ends its block. The index of a table of large values
-//! therefore lists every key, and none of the values is read.
+//! therefore lists every key, and none of the values is read. A block's *outline* is a cached copy without its last
+//! value.
 //!
 //! Runs are not merged, so a removed key counts until a compaction drops it.
 

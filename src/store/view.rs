@@ -254,7 +254,7 @@ impl View {
     }
 
     /// The newest entry of a key before a sequence number, unless it is a removal. That number must
-    /// have been chosen after the view was made.
+    /// have been chosen after the view was made, because it is applied only to the memtables.
     pub fn entry(
         &self,
         key: &[u8],

@@ -6,10 +6,10 @@
 //!   /proc/self ── when asked ─────────────────────────┘           └─▶ telemetry ──▶ OTLP
 //! ```
 //!
-//! A metric has one name, wherever it is read. Names of calls follow OpenTelemetry's conventions as its Prometheus exporter writes them
-//! (`rpc.server.call.duration` becomes `rpc_server_call_duration_seconds`, and the resource
-//! becomes `target_info`); what is our own begins with `coterie_`. OpenTelemetry's SDK itself is
-//! not used for metrics: its histograms take a lock for each value, ours do not.
+//! A metric has one name, wherever it is read. Names of calls follow OpenTelemetry's conventions as its Prometheus
+//! exporter writes them: `rpc.server.call.duration` becomes `rpc_server_call_duration_seconds`, and the resource
+//! becomes `target_info`. Coterie's own metrics begin with `coterie_`. OpenTelemetry's SDK is not used for metrics,
+//! because its histograms take a lock for each value.
 //!
 //! Every instrument is bound to its labels at the start. Only one label holds what a client sent: the
 //! name of an unsupported Redis command, of which a bounded number is kept.

@@ -64,6 +64,7 @@ pub(super) fn down(known: &Known<'_>) -> Option<Advice> {
     let has_majority = known.membership.has_majority;
     let needs_help = |name: &&NodeName| {
         match known.replacement_of(name) {
+            // A replacement is admitted by itself, unless it needs consent or no majority is left to vote.
             Some(cause) => cause != NotReadyCause::Replacing || !has_majority,
             // A node that some member reaches is only cut off.
             None => member_statuses(known).flat_map(links).all(|(_, other)| other != name.as_str()),
@@ -119,6 +120,7 @@ fn doing_without(known: &Known<'_>, names: &[NodeName]) -> Vec<WayOut> {
     let situation = &known.situation;
     let room = situation.room_without(&situation.down);
     let could_heal = known.healing.after_ms > 0 && situation.down.len() == 1;
+    // Healing needs `Ample` room, and acts only if one member is down. A manual removal needs only `Enough`.
     if ways.is_empty() && room < if could_heal { Room::Ample } else { Room::Enough } {
         let allows = |room| move |it: &Situation| it.room_without(&it.down) >= room;
         let mut better = [Room::Ample, Room::Enough].into_iter().filter(|it| *it > room);

@@ -3,6 +3,11 @@
 //! A way out is offered only if the guards would pass after it. So nothing here has rules of its own: it
 //! tries each act on the [`Situation`](coterie_protocol::control::Situation), with the functions that
 //! commands, joins and healing decide by. The simulated operator (`sim/src/operator`) follows this advice.
+//!
+//! A *way out* is one act of an operator. A *guard* is a condition that keeps *healing*, the automatic removal of a
+//! dead member, from going on. A *hold* suspends healing. A *resume* ends the hold, and resets the *baseline*: the size
+//! of the ring, of which healing keeps three quarters. A *witness* can confirm that a restarted node's disk is no old
+//! copy. `home` says that a node is a member of the ring.
 
 mod absent;
 mod growth;
@@ -22,6 +27,7 @@ pub(crate) use self::space::{for_change, for_exposure};
 pub(crate) fn advise(known: &Known<'_>) -> Vec<Advice> {
     // Without a node and its witnesses, no majority is left to vote for a change of the ring.
     if let Some(no_witness) = rollback::no_witness(known) {
+        // With no member down, this advice could propose new nodes, which would be such a change.
         let space = space::shortage(known).filter(|_| !known.situation.down.is_empty());
         let all = [absent::cut_off(known), Some(no_witness), space, rollback::found_late(known)];
         return all.into_iter().flatten().collect();

@@ -46,6 +46,7 @@ pub(super) fn shortage(known: &Known<'_>) -> Option<Advice> {
 /// What lets the other members take over from these.
 pub(super) fn for_removal(situation: &Situation, names: &[NodeName]) -> Option<WayOut> {
     match situation.without(names) {
+        // Too few members would remain for the replication factor, and free space cannot change that.
         Some(next) if next.replicas < situation.newest().replicas => None,
         Some(next) => way_out::relieve(situation.short_of_margin(&next)),
         None => way_out::relieve(refused(situation.removal_outlook(names))),
@@ -82,6 +83,7 @@ pub(crate) fn for_exposure(known: &Known<'_>, lost: &NodeName, guard: &Guard) ->
     };
     let grow = |needy: &[NodeName]| growth::grow(known, needy, lost, &heals);
     let ways = match guard {
+        // Healing needs a replication factor of at least 3, so no new node would help.
         Guard::Replicas(0..3) => [None, None],
         Guard::Shrunk(_) => {
             [grow(lost), Some(way_out::resume().followed_by("to accept the size of the ring"))]

@@ -6,6 +6,8 @@
 //! ```
 //!
 //! Only a node knows the placement version that is read, so it does the arithmetic for the CLI.
+//!
+//! An *exposure* is a member that healing could not remove if it failed, with the *guard* that would forbid it.
 
 mod losses;
 mod outlook;
@@ -68,6 +70,7 @@ fn advise(capacity: &mut Capacity, known: &Known<'_>) {
     capacity.advice = advice::advise(known);
     let mut ways = capacity.advice_on(Problem::Down).into_iter().flat_map(|it| &it.ways_out);
     let is_dead = |name: &String| situation.down.iter().any(|it| it.as_str() == name);
+    // The advice says to wait for a dead member only if healing will remove it.
     let is_healing = ways.any(|it| it.act() == Act::Wait && it.nodes.iter().any(is_dead));
     capacity.is_healing = is_healing;
     if situation.is_changing() {
@@ -77,6 +80,7 @@ fn advise(capacity: &mut Capacity, known: &Known<'_>) {
     let of_ring = situation.down.is_empty().then(|| Exposure::of_ring(known)).flatten();
     capacity.headroom_warning = of_disks.as_ref().map(Exposure::text);
     capacity.healing_note = of_ring.as_ref().map(Exposure::text);
+    // Advice on a failure that has not happened yet is given only if nothing urgent is wrong.
     if capacity.advice.iter().all(|it| it.problem().can_wait()) && situation.down.is_empty() {
         let exposure = of_disks.or(of_ring);
         capacity
@@ -109,6 +113,7 @@ pub(super) fn remedy(capacity: &Capacity, stage: &str, is_reachable: bool) -> Op
     if !is_reachable {
         return capacity.advice_on_absence().map(Advice::in_line);
     }
+    // Disk space can hold up only the stage `sync`, in which the data is transferred.
     stall(capacity).filter(|_| stage == "sync")
 }
 

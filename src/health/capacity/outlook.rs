@@ -65,6 +65,7 @@ fn disk(outlook: &Outlook) -> DiskOutlook {
     }
 }
 
+/// The known nodes that may receive data in the change to `next`, but have not reported their disks.
 fn unchecked(Known { view, situation, .. }: &Known<'_>, next: &Placement) -> Vec<String> {
     let is_known = |name: &NodeName| view.asked().members.iter().any(|it| it.name == name.as_str());
     let to_all =

@@ -28,9 +28,9 @@ pub enum Held {
 /// A record that passed its checksum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeldRecord {
-    /// What it knows.
+    /// Its version vector and its siblings.
     pub writes: Writes,
-    /// Of its bytes.
+    /// The hash of its stored bytes.
     pub hash: String,
     /// As the node described its siblings, in the order of `writes`.
     pub siblings: Vec<Described>,
@@ -71,7 +71,7 @@ pub struct Holding {
 }
 
 impl Held {
-    /// What it knows, if it is a record.
+    /// Its version vector and its siblings, if it is a record.
     #[must_use]
     pub fn writes(&self) -> Option<&Writes> {
         match self {
@@ -83,7 +83,7 @@ impl Held {
     /// Reads what a node has told of one place.
     ///
     /// # Errors
-    /// A sentence, if no version of ours says that.
+    /// The reason, if the response is incomplete, invalid or in an unknown format.
     pub fn of(copy: Option<&StoredCopy>) -> Result<Self, String> {
         let copy = copy.ok_or("its response does not include a copy")?;
         match copy.state() {
@@ -101,7 +101,7 @@ impl Holding {
     /// Reads what a node has told of its own copy.
     ///
     /// # Errors
-    /// A sentence, if no version of ours says that.
+    /// The reason, if the response is incomplete, invalid or in an unknown format.
     pub fn of((answer, hidden): &Inspected) -> Result<Self, String> {
         let mut held = Held::of(answer.own.as_ref())?;
         if let Held::Record(record) = &mut held {

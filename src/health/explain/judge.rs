@@ -1,9 +1,8 @@
-//! From what every member's disk holds of a key to what is known of each replica: a pure function,
-//! so that its every branch can be tested.
+//! Derives the state of each replica from what every member stores for a key.
 //!
-//! What all have, merged as replicas merge, is the measure: a replica is current if it holds that,
-//! and stale if it lacks a write of it, or still shows one that it supersedes. A replica that cannot
-//! be asked is unknown, whatever others keep for it.
+//! All copies, including hints, are merged as replicas would merge them. A replica is current if it holds the result,
+//! and stale if it lacks one of its writes, or still has one that it supersedes. A replica that cannot be asked is
+//! unknown, whatever hints others keep for it.
 
 use coterie_base::{ColdSort as _, Dot};
 use coterie_proto::LocateResponse;

@@ -1,4 +1,7 @@
 //! Compares the replicas of one key.
+//!
+//! `homes` are the key's replicas, and `fallbacks` are the other members, which may keep hints for them. A *sibling* is
+//! one of the key's concurrent values or tombstones, and a *dot* is the unique ID of the write that made it.
 
 pub mod document;
 pub mod held;

@@ -49,7 +49,8 @@ pub fn merge(
     top.busiest = busiest(&reports, top.requests_per_second, limit, shown);
     // Shares leave these out, so that a flood of pings hides no busy key.
     top.requests_per_second += reports.iter().map(|it| it.keyless_per_second).sum::<f64>();
-    // Keys that the caller may not read must not crowd out those that it may.
+    // Keys that the caller may not read must not crowd out those that it may. Only the largest key and the largest
+    // group of those are listed, without their names.
     let is_readable =
         |key: &Option<TopKey>| key.as_ref().is_some_and(|it| may_read(&keys::guarded_name(it)));
     let all_large = reports.iter().flat_map(|it| it.largest.clone());
@@ -60,6 +61,7 @@ pub fn merge(
         row.key = row.key.as_ref().and_then(shown);
     }
     for mut request in slow(&reports, limit, is_readable) {
+        // A prefix, a pattern or a channel belongs to no one partition, so it has no replicas to show.
         request.key = match request.details.as_ref().map_or(Scope::Key, RequestDetails::scope) {
             Scope::Key => request.key.as_ref().and_then(shown),
             _ => request.key.filter(|key| may_read(&keys::guarded_name(key))),

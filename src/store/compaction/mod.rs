@@ -14,6 +14,9 @@
 //!
 //! Invariants: one merge runs at a time. No step changes what a read returns, so a crash between any
 //! two leaves a tree that every release can open.
+//!
+//! The *reserve* is the disk space that flushes and merges may use, and it sets the size of a table. A *turn* is the
+//! exclusive right to merge, which this thread shares with the one that reclaims garbage.
 
 mod backlog;
 mod filter;

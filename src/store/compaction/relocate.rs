@@ -32,6 +32,7 @@ impl Turn<'_> {
         }
         let plan = self.pull_to_bottom(0);
         let freed = self.run(Plan { bytes: plan.bytes + bytes, moved, ..plan })?;
+        // The merge above has dropped the old pointers. Only one more merge deletes the files that they pointed into.
         Ok((freed + self.run(self.pull_to_bottom(0))?).saturating_sub(bytes))
     }
 

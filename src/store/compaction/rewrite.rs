@@ -32,7 +32,7 @@ use crate::trees::Halt;
 
 /// The strategy may first move a new flush out of level 0.
 const ATTEMPTS: usize = 4;
-/// It looks at ever longer windows, and stops at the first of more than this many output tables.
+/// The strategy looks at ever longer windows, and stops at the first of more than this many output tables.
 const WINDOW_TABLES_MAX: u64 = 50;
 
 /// Adjacent tables of a sorted level.
@@ -65,6 +65,7 @@ impl Turn<'_> {
         self.place_marker(window, above)?;
         let largest = self.levels().tables(window.level).map(|it| it.metadata.file_size).max();
         let longest = largest.unwrap_or(0) * window.tables as u64;
+        // The output tables must be large enough that the strategy does not give up before it reaches the whole window.
         let table_bytes = self.table_bytes().max(longest.div_ceil(WINDOW_TABLES_MAX));
         let mut freed = 0;
         for _ in 0..ATTEMPTS {

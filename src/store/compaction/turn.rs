@@ -100,7 +100,9 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Compacts level 0 or the top level, if one of them is over its size. Returns whether it did.
+    /// Compacts level 0 or the top level, if one of them is over its size. Returns whether it did. It does nothing
+    /// while the top level is oversized, so that the caller goes on to `empty_level_0`, which starts a new level above
+    /// it.
     pub fn compact_near_top(&self) -> Result<bool, Halt> {
         Ok(!self.is_top_oversized()
             && self.run_if_it_fits(strategies::top_only(self.table_bytes()))?)

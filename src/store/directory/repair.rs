@@ -29,6 +29,7 @@ pub(crate) fn repair_files(
     // Quarantine first: once the files are replaced, a start after a crash would no longer refuse this directory.
     prepare().map_err(|error| failure("quarantine the engine in", path, error))?;
     if read(&path.join(FORMAT))?.and_then(|it| parse_format(&it)).is_none() {
+        // The lost format is unknown. The newest one keeps older builds away from data that they may not read.
         raise_format(path, FeatureLevel::NEWEST)?;
     }
     if identity.is_none() {

@@ -174,6 +174,8 @@ impl OfflineStore {
     ) -> impl Iterator<Item = (Bytes, Option<Bytes>)> {
         let records = &self.keyspaces[index(Space::Records)];
         let stub = |stored: &[u8]| Stub::decode(Space::Records, stored);
+        // Small records need only their unflushed writes. A separated one is written again, unless the shared tables
+        // already have both its stub and its value as the newest entries of the key.
         let inline =
             records.unflushed().filter(move |(_, it)| it.as_deref().and_then(stub).is_none());
         let separated = records.scan(b"", false).filter_map(move |(key, stored)| {

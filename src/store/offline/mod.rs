@@ -12,6 +12,9 @@
 //! Invariants: every file is opened read-only; data that fails a checksum is skipped, and every scan
 //! that may have missed an entry says so; memory holds only the unflushed writes and a block cache,
 //! and 40 bytes for each separated value if one of them is not where the index says.
+//!
+//! A large record is a *separated value* in a blob file, which the *value index* points into. A *stub* takes its place
+//! among the records, and both carry the same random *tag*. `MARK` records a commit that is known to have been synced.
 
 mod directory;
 mod entries;

@@ -9,6 +9,8 @@
 //!  run ──────▶ newest versions ─┘
 //!              seeks past a key's old ones   jumps over the gaps that earlier reads found
 //! ```
+//!
+//! A *run* is a sorted sequence of tables that do not overlap. A *gap* is a range of keys that has only delete markers.
 
 mod bounds;
 mod entry;

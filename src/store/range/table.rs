@@ -1,7 +1,8 @@
 //! Reads a range of one table, block by block.
 //!
 //! The engine's own iterator loads every block that the range touches. A scan seeks in each of 4,096 partitions,
-//! so it would load a large value again for each partition that its block spans. This one reads outlines.
+//! so it would load a large value again for each partition that its block spans. A large value always ends its block,
+//! so this one reads the block's *outline*: a cached copy without that last value.
 
 use lsm_tree::table::BlockHandle;
 use lsm_tree::{Result, Slice, ValueType};
@@ -46,6 +47,9 @@ fn entries_within<'a>(
     bounds: &Bounds,
 ) -> Result<Vec<RangeEntry<'a>>> {
     let (handle, added_seqno) = (block.handle, blocks.table.global_seqno());
+    // The index has the key and the sequence number of each block's last entry, which here is its only one. The index
+    // does not say whether that is a delete marker, but a marker has no value, so its block cannot be this large.
+    // `listed_within` has already applied the start bound.
     if blocks.are_single_entries()
         && handle.size() as usize > SMALL_BLOCK_BYTES + block.last_key().len()
     {
@@ -53,7 +57,8 @@ fn entries_within<'a>(
         let entry = RangeEntry { key, seqno, value: Value::LastOf(blocks, handle) };
         return Ok(Vec::from_iter((!bounds.ends_before(&entry.key)).then_some(entry)));
     }
-    // The scan may soon reach a large value that it does not need yet.
+    // `Keep::All` caches a large block too, not only its outline. The large value may belong to a later page or
+    // partition of the scan, which can then load it from the cache instead of the disk.
     let Entries { block: data, is_outline } = blocks.entries(handle, Keep::All)?;
     let entry = |Decoded { key, seqno, kind, value }| {
         let value = if kind != ValueType::Value {

@@ -103,6 +103,7 @@ impl Sampler<'_> {
                     } else if block.size as usize <= SMALL_BLOCK_BYTES
                         && let Some(entry) = newest(&self.files, &self.runs[run..=run], key)?
                     {
+                        // The index has the sequence number of the sampled entry. Any other is a newer one in this run.
                         if entry.key.seqno != block.seqno {
                             garbage.overwritten += hits * stride;
                         } else if entry.is_tombstone() {

@@ -9,6 +9,9 @@
 //! ```
 //!
 //! Each step of a pass is a compaction whose result is kept, and ordinary compaction runs between steps.
+//!
+//! A *removal* is the engine's delete marker. A *turn* is the exclusive right to merge. The *ballast* is a file that
+//! holds disk space back. *Blob files* hold the large records, and the *value index* points into them.
 
 mod active_journal;
 mod activity;

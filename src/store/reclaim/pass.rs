@@ -80,6 +80,7 @@ impl<'a> Pass<'a> {
         after: Option<&UserKey>,
     ) -> Result<Option<TableSpan>, Halt> {
         let levels = turn.levels();
+        // `Turn::rewrite` cannot rewrite the top level unless that is the bottom. Merging level 0 into it cleans it.
         if level < BOTTOM && level <= levels.top() {
             return Ok(None);
         }
@@ -137,6 +138,7 @@ impl<'a> Pass<'a> {
         let found = garbage::estimate(self.trees, self.keyspace, scope, one_in, |at, it| {
             at == level && select(it)
         })?;
+        // An eighth is left for the sampling error, because a merge may start with room only for what it should keep.
         Ok(if level == BOTTOM { found.total() } else { found.overwritten } / 8 * 7)
     }
 

@@ -68,6 +68,7 @@ impl Schedule {
             Load::Quiet => QUIET,
             Load::Busy => BUSY,
         };
+        // A policy that tolerates less garbage applies at once, without the pauses that the previous one has set.
         if self.policy.replace(policy).is_some_and(|before| before.one_in < policy.one_in) {
             self.keyspaces
                 .iter_mut()
@@ -79,6 +80,7 @@ impl Schedule {
         {
             tracing::debug!(%reason, "postponed sealing the journal");
         }
+        // Dropping journals flushes every keyspace, so under load it is done only if their space may be needed.
         if policy != BUSY || headroom < SEALED_JOURNALS_BYTES {
             let results = [trees.drop_sealed_journals(), trees.release_old_versions()];
             for reason in results.into_iter().filter_map(Result::err) {
@@ -159,6 +161,7 @@ impl ReclaimProgress {
         } else {
             let mut pass = Pass::new(trees, keyspace, step_one_in);
             let result = match pass.drop_overwritten() {
+                // A rewrite needs empty levels, and merging tables downward is what frees them.
                 Err(Halt::NoLevel) => pass.drop_removals(),
                 Ok(()) if policy != BUSY => {
                     let pays = estimate(Scope::Tables)?.removals

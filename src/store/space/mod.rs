@@ -4,8 +4,8 @@
 //! long as their garbage can still be reclaimed. Removals and the node's own metadata are always accepted: without
 //! them, no new node could join and take over data.
 //!
-//! The ballast counts as available to everything but values. It is released a piece at a time, right
-//! before the write that needs it, because whatever filled the disk may still be writing.
+//! The *ballast* is a file that holds space back. It counts as available to everything but values. It is released a
+//! piece at a time, right before the write that needs it, because whatever filled the disk may still be writing.
 
 mod ballast;
 mod free;
@@ -186,6 +186,7 @@ impl Disk {
         // Twice the size: the changes are written to the journal, and again when they are flushed.
         let fits = disk.available >= usage.reclaim_bytes() + 2 * bytes + OVERHEAD_BYTES;
         if !fits || disk.free < disk.min_free {
+            // `Nothing` is removals and metadata, `Reserve` is mainly tombstones, and `Growth` is values.
             match Demand::of(changes) {
                 Demand::Nothing => {}
                 Demand::Reserve if fits => {}
@@ -236,6 +237,7 @@ impl Disk {
 
     /// Refuses values from now on, until there is room for a merge of this size. Zero ends that.
     pub fn want(&self, bytes: u64, usage: Usage) {
+        // This inverts the formula of `merge_room`, with a margin.
         let wanted =
             if bytes == 0 { 0 } else { bytes / 7 * 8 + usage.unflushed + 2 * OVERHEAD_BYTES };
         lock(&self.state).wanted = wanted;
@@ -257,6 +259,7 @@ impl Disk {
         self.quota_room.store(room.unwrap_or(u64::MAX), Ordering::Relaxed);
         // If the file system does not answer, the write itself will report a full disk.
         let free_now = self.free_bytes().unwrap_or(u64::MAX).min(u64::MAX / 2);
+        // A merge frees its input when it ends, so what it has written so far, up to its claim, still counts as free.
         let free = state.merge.map_or(free_now, |it| it.free.clamp(free_now, free_now + it.bytes));
         let (available, min_free) = (free + state.ballast.bytes(), usage.min_free(self.min_free));
         let reserve = Reserve::new(available, min_free);

@@ -15,6 +15,9 @@
 //!   before it has a value;
 //! - no pointer is ever copied, because the engine deletes a blob file once it has dropped as many
 //!   pointers as the file has values.
+//!
+//! The *tag* is a random number that tells the writes of one key apart, so that a read can check that a value belongs
+//! to its stub. The *outline* is the record without its values, for work that needs only its hash and its versions.
 
 pub(super) mod blob_file;
 mod check;
