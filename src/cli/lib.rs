@@ -43,12 +43,11 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
     format!("{}{}", env!("CARGO_PKG_VERSION"), commit.unwrap_or_default())
 });
 
-/// A leaderless, replicated key-value store
+/// A leaderless, Dynamo-style replicated key-value store
 #[derive(Parser, Debug)]
 #[command(
     name = "coterie",
     version = VERSION.as_str(),
-    about,
     propagate_version = true,
     max_term_width = 100,
     after_help = "\
