@@ -141,6 +141,7 @@ impl Shared {
         state.is_waking = false;
         while !state.is_closed {
             if let Some(job) = state.jobs.pop_front() {
+                // This releases the lock, so the job runs without it.
                 self.wake(state);
                 job();
                 state = lock(&self.state);

@@ -28,11 +28,13 @@ pub async fn raise_ballots(
 }
 
 /// Moves on to another node after a failure, and fails after `patience` without progress.
+/// Returns the highest ballot, or `None` if the user lacks the permission. With `raise_above`, it also raises them.
 async fn visit_partitions(
     client: &Client,
     raise_above: Option<u32>,
     patience: Duration,
 ) -> Result<Option<u32>, Error> {
+    // Each call covers some partitions, and passes on the highest ballot so far. A next partition of 0 ends the visit.
     let mut request = BallotsRequest { first_partition: 0, ballot: raise_above.unwrap_or(0) };
     let (mut node, mut progressed) = (0, Instant::now());
     loop {

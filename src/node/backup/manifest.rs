@@ -140,6 +140,7 @@ impl Manifest {
         // Older releases report no promises, but ballots follow the clock.
         let by_time = |ms: u64| Ballot::default().next(Wall(ms)).map_or(0, |ballot| ballot.0);
         let (then, now) = (by_time(self.finished_ms), by_time(now_ms));
+        // The floor is the highest ballot at the time of the backup, plus the clock's advance since, plus the headroom.
         let floor = recorded.max(then).saturating_add(now.saturating_sub(then) + BALLOT_HEADROOM);
         Some(floor.min(Ballot::FLOOR_MAX.0))
     }
@@ -174,6 +175,7 @@ impl Totals {
                 self.keys += 1;
                 self.values += entry.values.len() as u64;
                 self.keys_with_siblings += u64::from(entry.values.len() > 1);
+                // A delete is stored as a value with an expiry, but does not count as an expiring one.
                 let deletes = u64::from(entry.ends_with_delete());
                 self.expiring_values += expiring.count() as u64 - deletes;
                 self.concurrent_deletes += deletes;

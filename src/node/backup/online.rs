@@ -159,6 +159,7 @@ pub async fn back_up(
                 return spawn_blocking(move || writer.finish(Incomplete::default())).await?;
             }
             Err(error) => {
+                // A checkpoint saves the pages so far, so that the next run resumes after them.
                 if let Some(position) = position {
                     spawn_blocking(move || writer.checkpoint(&position)).await??;
                 }
@@ -168,6 +169,7 @@ pub async fn back_up(
         let report = scan.scan.take_group_report();
         // A second scan can get a new snapshot, but it would meet a group that a restore has closed again.
         if report.is_torn() && !report.has_closed {
+            // The count starts again at each new checkpoint.
             let earlier = if rewinds.0 == writer.position() { rewinds.1 } else { 0 };
             if earlier < REWINDS_MAX {
                 (rewinds, position) = ((writer.position().to_vec(), earlier + 1), None);

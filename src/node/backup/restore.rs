@@ -12,6 +12,8 @@
 //! `restore_missing` read. That context is part of the request ID, so a key that was deleted again is
 //! a new request. Nothing is deleted or written again. A single value yields to a concurrent plain write.
 //! The siblings of a conflict do not, or only one of them would remain.
+//!
+//! A *context* is the version vector that a write supersedes. A *strict* request needs a majority of the replicas.
 
 use std::sync::Arc;
 
@@ -103,6 +105,7 @@ impl Restore {
         let is_left =
             move |entry: &BackupEntry| selection.contains(entry) && first.as_ref() != Some(entry);
         let (mut batches, mut tasks) = (units::read(backup, is_left), JoinSet::new());
+        // These sum up the batches that are under way.
         let (mut keys, mut bytes) = (0, 0);
         loop {
             while (tasks.len() < BATCHES_MIN
@@ -184,6 +187,7 @@ impl Restore {
     async fn replace(&self, jobs: &mut Vec<Job>, seed: u64) -> Result<(), Error> {
         self.write(jobs, seed).await?;
         self.check_siblings(jobs).await;
+        // Refused keys are repeated too. One that is refused again after some of its siblings is deleted below.
         let again = jobs.extract_if(.., |job| job.in_doubt || job.oversized.is_some());
         let mut again: Vec<Job> = again.map(|job| Job::new(job.entry, None)).collect();
         self.write(&mut again, rand::random()).await?;
@@ -258,6 +262,7 @@ impl Job {
         &self.entry.values[self.entry.values.len() - 1 - round]
     }
 
+    /// Whether this round writes the concurrent delete. That is the entry's last value, so it comes first.
     fn deletes(&self, round: usize, now_ms: u64) -> bool {
         round == 0 && self.entry.has_delete(now_ms)
     }

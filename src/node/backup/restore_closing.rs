@@ -13,6 +13,7 @@ use super::units::Unit;
 pub(super) struct Closing<'a> {
     restore: &'a Restore,
     name: Bytes,
+    /// Identifies the restore that has closed the unit.
     owner: u64,
 }
 
@@ -20,6 +21,7 @@ impl<'a> Closing<'a> {
     /// Only the same restore may finish a unit, or one that replaces all of it.
     pub(super) fn of(restore: &'a Restore, unit: &Unit) -> Self {
         let Restore { selection, mode, backup_ms, .. } = restore;
+        // Whether the selection covers the whole unit. For a group, the empty prefix stands for all items.
         let has_all = if unit.is_group {
             selection.sort_prefixes(&unit.tag) == [Bytes::new()]
         } else {

@@ -155,6 +155,7 @@ pub(super) async fn delete_others(
             }
             deleted += others.len() as u64;
             for chunk in others.chunks(WRITES_IN_FLIGHT).filter(|_| !restore.dry_run) {
+                // The deletes require no version, and `true` lets them into the group although it is closed.
                 let deletes: Vec<_> =
                     chunk.iter().map(|key| registers.unload(key, None, true)).collect();
                 try_join_all(deletes).await?;
@@ -172,5 +173,6 @@ async fn read(
     let (registers, name) = (restore.client.registers(), Bytes::copy_from_slice(entry.name()));
     let dump = Box::pin(registers.dump(entry.database(), &name)).await?;
     let kind = Kind::from_wire(dump.r#type).map_or("unknown", Kind::name);
+    // Version 0 means that the register does not exist.
     Ok(dump.state.filter(|state| state.version != 0).map(|state| (kind, state.value)))
 }

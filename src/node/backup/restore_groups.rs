@@ -3,6 +3,9 @@
 //! One transaction does that if the unit is small enough, both in the backup and in the cluster. Otherwise the unit
 //! is closed to applications, compared with the cluster, written entry by entry, and reopened. After an interruption it
 //! stays closed, and the same restore completes it. A merge promises no single state, so it closes nothing.
+//!
+//! A unit whose saved entries have all expired neither replaces nor deletes anything, unless an interrupted restore has
+//! left it closed. Otherwise, a replacing restore also deletes the selected items of a group that the backup lacks.
 
 use bytes::Bytes;
 use coterie_client::Error;
@@ -65,7 +68,8 @@ fn left_closed(unit: &Unit) -> Batch {
     (restored, Vec::new())
 }
 
-/// Replacing a group with the part that a salvage has would delete the rest.
+/// Whether the cluster's values in this unit must stay. That also holds for a group that a salvage has only in part,
+/// because replacing it would delete the rest.
 fn keeps_changes(restore: &Restore, unit: &Unit) -> bool {
     restore.mode.keeps_values() || unit.is_partial
 }
@@ -123,11 +127,12 @@ async fn merge_at_once(
 ) -> anyhow::Result<Loaded> {
     let mut missing = Vec::new();
     restore_difference::visit(restore, unit, prefixes, |entry| missing.push(entry.clone())).await?;
+    // Without sort prefixes, the transaction ignores the group's other items, so their changes cannot refuse it.
     at_once(restore, unit, &missing, &[]).await
 }
 
-/// The result for a unit that has changed, and is not written. That leaves nothing out if the cluster has all
-/// that the mode would restore.
+/// The result for a unit that is not written. It is reported as kept only if the mode would have written something: a
+/// missing entry or, in a replacing restore, one with another value.
 fn left_alone(restore: &Restore, unit: &Unit, found: &Difference) -> Restored {
     let mut restored = Restored {
         processed: found.saved,
@@ -143,6 +148,7 @@ fn left_alone(restore: &Restore, unit: &Unit, found: &Difference) -> Restored {
 
 async fn in_steps(restore: &Restore, unit: &Unit, prefixes: &[Bytes]) -> anyhow::Result<Batch> {
     let (restored, has_live) = check_sizes(restore, unit).await?;
+    // One oversized entry leaves out the whole unit, because the rest could show half of a transaction.
     if restored.oversized_keys > 0 {
         return Ok((restored, Vec::new()));
     }
@@ -174,6 +180,7 @@ async fn in_steps(restore: &Restore, unit: &Unit, prefixes: &[Bytes]) -> anyhow:
     Ok(batch)
 }
 
+/// Deletes, compares and writes a unit that the caller has closed. `is_closed` is false only in a dry run.
 async fn write_unit(
     restore: &Restore,
     unit: &Unit,

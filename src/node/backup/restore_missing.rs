@@ -42,6 +42,7 @@ pub(super) async fn read_back(
     entries: &[BackupEntry],
     restored: &mut Restored,
 ) -> Result<(), Error> {
+    // This run has just written these keys, so a saved value of any age counts as restored.
     for (entry, reading) in entries.iter().zip(read(restore, entries).await?) {
         if let Some(conflict) = conflict(entry, &reading.all, 0, restore.now_ms()) {
             restored.add_conflict(entry, conflict);
@@ -74,6 +75,7 @@ fn conflict(
     }
     // Siblings are restored oldest first.
     let (newest, oldest) = (entry.live(now_ms).next()?, entry.live(now_ms).last()?);
+    // If the oldest is there and the newest is not the latest, a restore may have stopped halfway.
     let has_begun = found.iter().any(|it| it.value == oldest.bytes);
     (has_begun && found[0].value != newest.bytes).then_some(Conflict::Incomplete)
 }

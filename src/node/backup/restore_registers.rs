@@ -66,6 +66,7 @@ async fn restore_one(restore: &Restore, entry: &BackupEntry) -> Result<Outcome, 
 
 async fn write(restore: &Restore, entry: &BackupEntry) -> Result<Outcome, Error> {
     let registers = restore.client.registers();
+    // Version 0 stands for an absent register. A failed condition returns the version for the next attempt.
     let (mut version, mut conflicts) = (0, 0);
     loop {
         if !entry.values[0].is_live(restore.now_ms()) {

@@ -2,6 +2,8 @@
 //!
 //! Invariant: [`prune`] deletes a whole backup only after it has read `keep` newer whole ones of the
 //! same cluster in full, and found them intact. The backups of one day displace at most one earlier day.
+//!
+//! A backup is *whole* if it is neither torn nor incomplete (see `flaws`).
 
 use std::fs::{self, File};
 use std::io;
@@ -178,6 +180,7 @@ fn verify(dir: &Path) -> anyhow::Result<()> {
 fn delete_unless_running(stored: &Stored) -> anyhow::Result<bool> {
     let dir = &stored.dir;
     let delete = || -> io::Result<bool> {
+        // If no writer has the lock, `is_locked` takes it, and it is held until the deletion ends.
         let lock = File::open(dir)?;
         // Another process may have finished it since it was listed.
         let has_finished =

@@ -123,6 +123,7 @@ impl Unit {
         let mut rest = None;
         if let Some(&Rest { ref entries, partition, partitions }) = self.rest.as_ref() {
             let is_member = is_member.clone();
+            // A group ends at the first other entry, whereas a tag can recur until its partition ends.
             let goes_on = move |it: &anyhow::Result<BackupEntry>| match it {
                 Ok(entry) if is_group => is_member(entry),
                 Ok(entry) => entry.partition(partitions) == partition,
@@ -252,6 +253,7 @@ impl Sorter {
     fn end_tags(&mut self) {
         self.tagged.bytes = 0;
         for mut unit in take(&mut self.tagged.by_tag).into_values() {
+            // A tag with one key needs no transaction.
             match unit.head.len() {
                 1 => self.add_single(unit.head.remove(0)),
                 _ => self.add_unit(unit),

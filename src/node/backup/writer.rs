@@ -273,6 +273,7 @@ fn resumable(dir: &Path, source: &Source) -> anyhow::Result<Option<Checkpoint>> 
     };
     let earlier = &checkpoint.manifest.source;
     let is_same_cluster = Lineage::of(source).relation(earlier) == Relation::Same;
+    // An unfinished salvage has no position to resume from, so a new salvage replaces it.
     match (earlier.method, source.method) {
         (Method::Salvage, Method::Salvage) => return Ok(None),
         (Method::Online, Method::Online) if is_same_cluster => {}

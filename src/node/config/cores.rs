@@ -22,6 +22,7 @@ impl Config {
         let workers = workers.max(1);
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
+        // `recent_bytes_max` below is the record cache, and is unrelated to the lists of recent keys.
         let memory = Budget::of(self).memory;
         Tuning {
             siblings_max: self.limits.siblings,

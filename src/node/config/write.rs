@@ -6,7 +6,7 @@ use super::sections::derived_founders;
 use super::settings::Config;
 use super::values::{AUTO, LogFormat, duration_text, list, quoted, size_text};
 
-/// How many founders are expected if nobody says otherwise; `config/coterie.toml` agrees.
+/// The default of `bootstrap.expect`, as in `config/coterie.toml`.
 const EXPECT: usize = 3;
 
 impl Config {

@@ -33,6 +33,7 @@ pub(crate) struct Bus(Arc<Shared>);
 struct Shared {
     /// Bounded by each caller's window and backlog, since only the task acknowledges frames.
     inputs: mpsc::UnboundedSender<Input<Ticket>>,
+    /// The other end of `inputs`, until `run` takes it.
     queue: Mutex<Option<mpsc::UnboundedReceiver<Input<Ticket>>>>,
     window: Arc<Semaphore>,
     listener: OnceLock<Box<dyn Listener>>,

@@ -111,12 +111,16 @@ pub(super) struct Link {
     queue: Mutex<Queue>,
     account: Account,
     ready: Notify,
-    /// Whether a message has joined another in the queue since the writer was last woken.
+    /// Whether a message has joined another in the queue since the writer was last woken. The writer then waits for
+    /// more. This is unrelated to `Frame::Busy`.
     is_busy: AtomicBool,
-    /// What the writer is to report as [`Frame::Busy`], unless it is zero.
+    /// How long the reader has waited for the rest of the peer's messages. The writer reports it to the peer as
+    /// [`Frame::Busy`], unless it is zero.
     unreported_micros: AtomicU32,
     pub(super) liveness: Liveness,
+    /// Whether the stream was closed because the peer did not answer.
     silent: AtomicBool,
+    /// Whether the writer is to end once the queue is empty.
     draining: AtomicBool,
 }
 
@@ -278,6 +282,7 @@ pub(super) async fn write_all(link: Arc<Link>, mut socket: Writer, counters: Arc
             link.closing.run_until_cancelled(shutdown).await;
             return;
         }
+        // Decided before a busy report or a ping is added, because the peer acknowledges only messages.
         let is_message = !batch.is_empty();
         if link.unreported_micros.load(Ordering::Relaxed) > 0 {
             frame::encode_busy(&mut batch, link.unreported_micros.swap(0, Ordering::Relaxed));
@@ -292,6 +297,7 @@ pub(super) async fn write_all(link: Arc<Link>, mut socket: Writer, counters: Arc
                 }
                 () = link.await_deadline(timer.as_mut()) => {}
             }
+            // After a close, the next pass sees the cancellation and returns.
             if link.close_if_dead() || !link.liveness.is_ping_due() {
                 continue;
             }

@@ -28,6 +28,7 @@ impl Queue {
 
     /// Appends a message. If it is too large, it is dropped with those that share its frame.
     pub(super) fn push(&mut self, packet: &Packet) -> Result<(), MessageTooLarge> {
+        // A control message has no partition, and never shares a frame.
         let header = packet.partition().map(|_| packet.header);
         let start = match self.open {
             Some((start, open)) if Some(open) == header => {

@@ -364,6 +364,7 @@ impl Peers {
                 outcome = &mut stream => outcome,
             };
             match outcome {
+                // The peer was accepted, so the next dial is a first attempt again.
                 (Some(_), _) => backoff = BACKOFF_MIN,
                 (None, Ended::Refused(_) | Ended::Rejected(_)) => {}
                 // No node answered. A refusal does not count as a failure, because it may come from a live node.
@@ -497,6 +498,7 @@ impl Peers {
         let writing = link::write_all(link.clone(), write, self.0.counters.clone());
         let mut writer = self.0.runtime.spawn(writing.boxed());
         let reading = read.messages(&link, peer, inbox.as_ref(), &self.0.counters);
+        // After a drain has ended the writer, the peer gets some time to send the rest and close its side.
         let drained = async {
             let _ = (&mut writer).await;
             tokio::time::sleep(DRAIN_TIMEOUT).await;

@@ -45,7 +45,8 @@ impl Streams {
         self.accepted.insert(link.id, (peer, link));
     }
 
-    /// The stream to send on: the newest that this node dialled, or else the newest.
+    /// The stream to send on. It prefers one that this node dialled, then one that was opened with this node's current
+    /// certificate, and then the newest.
     pub(super) fn best(&self, peer: NodeId) -> Option<Arc<Link>> {
         let open = self.of(peer).filter(|link| !link.closing.is_cancelled());
         open.max_by_key(|link| (link.dialled, !link.is_outdated(), link.id)).cloned()
@@ -57,8 +58,8 @@ impl Streams {
         quiet.for_each(|it| it.closing.cancel());
     }
 
-    /// Drains the outdated streams of a peer once a dialled one replaces them. An accepted one does
-    /// not count, because the peer may still refuse it.
+    /// Drains a peer's streams that use an earlier certificate of this node, once a dialled one replaces them. An
+    /// incoming one does not count, because the peer may still refuse it.
     pub(super) fn drain_outdated(&self, peer: NodeId) {
         if self.of(peer).any(|link| link.dialled && !link.is_outdated()) {
             self.of(peer).filter(|link| link.is_outdated()).for_each(|link| link.drain());

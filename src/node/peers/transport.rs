@@ -67,6 +67,7 @@ pub(super) async fn accept(tcp: TcpStream, security: Option<&Security>) -> Resul
         }
         let snapshot = security.current();
         let stream = TlsAcceptor::from(snapshot.server(Port::Peer)).accept(buffered(tcp)).await?;
+        // `false` says that this side did not dial, which decides the direction of the gossip session IDs.
         let peer = TlsPeer::of(stream.get_ref().1, false).map_err(io::Error::other)?;
         Ok(Socket::encrypted(stream, &snapshot, peer))
     };
@@ -99,6 +100,7 @@ async fn dial_tls(address: SocketAddr, security: &Security) -> Result<Option<Soc
     let handshake = timeout(TLS_TIMEOUT, connector.connect(security::any_peer(), buffered(tcp)));
     match handshake.await.map_err(|_| Ended::Slow(TLS_TIMEOUT))? {
         Ok(stream) => {
+            // `true` says that this side dialled.
             let peer = TlsPeer::of(stream.get_ref().1, true).map_err(io::Error::other)?;
             Ok(Some(Socket::encrypted(stream, &snapshot, peer)))
         }

@@ -276,6 +276,8 @@ impl Directory {
         let (bundle, next) =
             (files::parse(&self.ca_file(), certificates)?, self.0.join(NEXT_CA_KEY));
         let name = self.authority(CA_KEY)?.name();
+        // A CA is old if it was created here and is not the one that signs now. A pending new one matches too, but
+        // `check` refuses to remove anything while one is pending.
         let is_old = |der: &[u8]| {
             let found = Certificate::parse(der).ok().and_then(|ca| ca.common_name);
             found.is_some_and(|found| found.starts_with(CA_NAME_PREFIX) && found != name)

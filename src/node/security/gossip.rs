@@ -161,6 +161,7 @@ impl Sessions {
         let candidates = entries.iter_mut().filter(|entry| entry.session.address == to);
         // Of equal candidates, the last and therefore newest is chosen.
         let entry = candidates.max_by_key(|entry| entry.session.rank())?;
+        // Only permissive mode has sessions without TLS, and they send plaintext.
         let Some(tls) = &entry.session.tls else { return Some(datagram) };
         entry.sent += 1;
         let header = [&MAGIC[..], &tls.send_id.to_le_bytes(), &entry.sent.to_le_bytes()].concat();
@@ -220,8 +221,8 @@ impl Sessions {
 }
 
 impl Session {
-    /// Orders the sessions to send on. The peer has certainly accepted a stream that this node
-    /// dialled, because it answers a hello only after accepting it.
+    /// Orders the sessions to send on: open before closed, then TLS before plaintext, then dialled before incoming. The
+    /// peer has certainly accepted a stream that this node dialled, because it answers a hello only after accepting it.
     fn rank(&self) -> Option<(bool, bool)> {
         (!self.closing.is_cancelled()).then_some((self.tls.is_some(), self.dialled))
     }

@@ -95,6 +95,7 @@ impl Loader {
 
     /// `old` with the parts that have changed and are usable, if there are any.
     pub(super) fn update(&mut self, contents: &Contents, old: &Material) -> Option<Material> {
+        // The access file comes first, because a new certificate is checked against the newest revocations.
         let access = self.access.update(&contents.access, |[file]| file.parse(Access::parse));
         let keyring = self.keyring.update(&contents.keyring, |[file]| file.parse(Keyring::parse));
         let revoked = &access.as_ref().unwrap_or(&old.access).revoked;

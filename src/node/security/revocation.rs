@@ -159,6 +159,7 @@ impl<'a> Revocation<'a> {
         let is_shared = others.any(|it| it.serial == *serial && it.issuer != *issuer);
         // With a single CA, the serial number suffices.
         let has_other_ca = self.issuers().iter().any(|other| other != issuer);
+        // Otherwise the issuer is named if another CA has issued this number, or may have because it is short.
         let needs_issuer = is_shared || (has_other_ca && serial.len() < RANDOM_SERIAL_DIGITS);
         self.push(serial.clone(), needs_issuer.then(|| issuer.clone()));
         Ok(())
@@ -170,6 +171,8 @@ impl<'a> Revocation<'a> {
         let known = self.known.iter().map(|it| &it.certificate);
         let found: Vec<_> = known.filter(|it| it.serial == serial).cloned().collect();
         let is_random = serial.len() >= RANDOM_SERIAL_DIGITS;
+        // A number is ambiguous if known certificates of two issuers have it. A match with a client certificate, which
+        // has no hosts, settles it. Otherwise a short number is ambiguous if there are several CAs.
         let is_ambiguous = match &found[..] {
             [first, rest @ ..] if rest.iter().any(|it| it.issuer != first.issuer) => true,
             [first, ..] if first.hosts.is_empty() => false,

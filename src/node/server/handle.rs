@@ -186,7 +186,8 @@ impl NodeHandle {
         self.obstacle().or_else(full)
     }
 
-    /// Such a node still coordinates requests and stores writes, so only probes call it not ready.
+    /// Says so if this node waits for a *witness*: a member that can confirm that its disk was not rolled back. Such a
+    /// node still coordinates requests and stores writes, so only probes call it not ready.
     fn own_wait_for_witness(&self) -> Option<String> {
         let witnesses = from_core::awaited_witnesses(&self.core());
         (!witnesses.is_empty()).then(|| format!("this node {}", awaits_witness(&witnesses)))
@@ -494,6 +495,7 @@ impl Readiness for NodeHandle {
     fn disruption(&self) -> Option<String> {
         let StatusResponse { members, rebuilding, .. } = self.status();
         let rebuilding = Some(rebuilding).filter(|it| !it.is_empty());
+        // Being cut off counts only once it has lasted. Until then, only a rebuild is reported.
         if !self.0.quorums.is_cut_off(&self.placements(), &members) {
             // If all members rebuild, they still accept writes, and clients have no better choice.
             let reports = || self.collector().calls.last_reports();
@@ -660,7 +662,8 @@ fn partition_bytes(tables: u64, partitions: u64) -> u64 {
     if tables < TABLE_BYTES_TELLING { 0 } else { tables.checked_div(partitions).unwrap_or(0) }
 }
 
-/// What a disk lacks of the partitions that it replicates, and what that waits for.
+/// Describes the rebuild of `lost` partitions, if there are any. `new_id` has the time at which this node got a new
+/// node ID, and the ID that it had before.
 fn rebuilding(
     lost: u64,
     partitions: u64,

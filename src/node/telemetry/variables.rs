@@ -93,6 +93,7 @@ impl Variables {
     }
 
     pub(super) fn compression(&mut self, signal: Signal) -> Option<CompressionEncoding> {
+        // The outer `None` is an invalid value, and the inner one turns compression off.
         let parse = |text: &str| match text.to_ascii_lowercase().as_str() {
             "gzip" => Some(Some(CompressionEncoding::Gzip)),
             "none" => Some(None),

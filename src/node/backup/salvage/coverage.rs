@@ -65,6 +65,7 @@ pub(super) fn judge(
             names.iter().filter(|name| complete.contains(**name)).count() >= majority(names.len())
         });
     let usage = |copy: &Facts| {
+        // The round after which the copy may hold ghosts. Damage can expose a version of any age.
         let suspect_after = if copy.is_damaged { Some(RoundNumber(0)) } else { copy.missed_after };
         if is_complete(copy) {
             Use::Complete

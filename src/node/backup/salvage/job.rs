@@ -165,6 +165,7 @@ impl Salvage {
                 }
             }
             for (part, is_damaged) in plan.copies.iter().zip(merge.damage()) {
+                // This copy was intact in the survey, so the majority may have relied on it.
                 if is_damaged && !part.is_damaged {
                     self.tallies[part.source].damaged += 1;
                     if plan.coverage == Coverage::Majority {
@@ -277,6 +278,7 @@ impl Salvage {
     fn survey_partition(&self, partition: Partition) -> (Plan, Vec<Tally>) {
         let mut tallies = vec![Tally::default(); self.sources.len()];
         let states: Vec<_> = self.sources.iter().map(|source| source.state(partition)).collect();
+        // The last GC round that any source has closed. A source is *late* if it did not take part in that round.
         let closed = states.iter().map(|state| state.rounds.closed).max().unwrap_or_default();
         let replicas = self.membership.replicas(partition);
         let (mut parts, mut facts) = (Vec::new(), Vec::new());
@@ -284,6 +286,7 @@ impl Salvage {
             let tally = &mut tallies[at];
             let is_late = state.rounds.judge_news(closed) == Some(RoundVerdict::Late);
             for (index, stream) in source.streams.iter().enumerate() {
+                // Counting exhausts `found`, and only then does it know its journal, its promise and its damage.
                 let mut found = source.records(stream, partition, self.membership.partitions);
                 let records = (found.by_ref().count() + found.journal.journal.entries.len()) as u64;
                 let is_damaged = found.is_damaged() || state.is_damaged;
@@ -300,6 +303,7 @@ impl Salvage {
                 let member = self.membership.standings[at].as_ref().ok();
                 let journal = found.journal.stamp;
                 parts.push(Part { source: at, stream: index, records, is_damaged, journal });
+                // Quarantined records count as having missed every GC round.
                 facts.push(Facts {
                     member: member.filter(|_| is_replica && !state.is_rebuilding),
                     has_records: records > 0 && stream.kind != Kind::Hints
@@ -313,6 +317,7 @@ impl Salvage {
                 });
             }
         }
+        // Only a damaged or late copy can hold ghosts. Without one, the cuts need not be read.
         let is_suspect = |(facts, part): (&Facts, &Part)| {
             part.records > 0 && (facts.is_damaged || facts.missed_after.is_some())
         };
@@ -321,6 +326,7 @@ impl Salvage {
         let known = with_cuts.iter().zip(&states);
         let known =
             known.filter_map(|(source, it)| ghosts_known_after(source, it, partition, closed));
+        // The merge uses the cuts of all sources, so the source that reaches back furthest decides.
         let known_after = known.min().unwrap_or(closed);
         let (mut coverage, uses) = judge(&facts, &replicas, known_after);
         // A majority proves nothing about writes that only the skipped engine had.
@@ -329,6 +335,7 @@ impl Salvage {
         }
         for (at, tally) in tallies.iter_mut().enumerate() {
             let has = |wanted: Use| {
+                // An empty copy counts only if it is complete, because skipping or merging it changes nothing.
                 let mut own = parts.iter().zip(&uses).filter(|(part, _)| part.source == at);
                 own.any(|(part, it)| *it == wanted && (part.records > 0 || *it == Use::Complete))
             };
@@ -338,6 +345,7 @@ impl Salvage {
         }
         let merged = parts.into_iter().zip(uses).filter(|(_, it)| *it != Use::Skipped);
         let mut copies: Vec<_> = merged.map(|(part, _)| part).collect();
+        // Before the empty copies are dropped, because an empty journal still voids the older ones.
         let journal = copies.iter().map(|part| part.journal).max().unwrap_or_default();
         copies.retain(|part| part.records > 0);
         copies.shrink_to_fit();
@@ -425,6 +433,8 @@ fn ghosts_known_after(
     partition: Partition,
     closed: RoundNumber,
 ) -> Option<RoundNumber> {
+    // A source that has drained the round `closed` without closing it counts as if it had closed it. A late one lacks
+    // the cuts of the rounds that it missed.
     let since = match state.rounds.judge_news(closed) {
         None => state.rounds.past.since,
         Some(RoundVerdict::CloseFirst) => state.rounds.after_closing().past.since,
@@ -432,5 +442,6 @@ fn ghosts_known_after(
             return None;
         }
     };
+    // The source counts only if all of its cuts are readable.
     (!state.is_damaged && source.cuts(partition).1).then_some(since.min(closed))
 }

@@ -33,7 +33,8 @@ impl<I: Iterator<Item = (Key, Record)>> Iterator for Replay<I> {
             return Some(record);
         }
         let (key, entry) = self.entries.pop_first()?;
-        // Stamps cannot decide: a successor may have stored the older state under its higher ballot.
+        // The time of the last change decides, not the stamp: a new proposer may have stored the older state again
+        // under its higher ballot.
         let stored = self.records.next_if(|(other, _)| *other == key);
         let newer = stored.filter(|(_, record)| RegisterState::of(record).changed >= entry.changed);
         Some(newer.unwrap_or_else(|| (key, entry.to_record())))

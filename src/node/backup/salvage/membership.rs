@@ -151,6 +151,7 @@ impl Membership {
                     && source.cluster.as_ref().is_some_and(|it| it.read_version <= number(version))
             })
         };
+        // The versions ascend. None after one that cannot have retired can have been the oldest live one.
         if let Some(last) = versions.iter().position(holds_back) {
             versions.truncate(last + 1);
         }

@@ -54,6 +54,7 @@ impl Iterator for Merge<'_> {
             if previous.as_ref() == Some(&sealed) {
                 continue;
             }
+            // The first readable record needs no merge. Each readable one becomes `previous`.
             match sealed.open(self.partition, &key) {
                 Ok(record) if previous.replace(sealed).is_none() => merged = record,
                 Ok(record) => merged = merged.merge(&record),

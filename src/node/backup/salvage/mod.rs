@@ -22,6 +22,9 @@
 //! A *source* is one storage engine, current or quarantined. Its *streams* are its own replicas, its hints for each
 //! target, and its quarantined records. A *copy* is what one stream has of one partition. A *cut* lists the records
 //! that a tombstone GC round removed, and its *ghosts* are the writes that those records had superseded.
+//!
+//! A register partition has two records that are not registers. Its *promise* is the highest Paxos ballot that the
+//! replica has promised, and its *journal* holds a committed transaction.
 
 mod coverage;
 mod job;

@@ -97,6 +97,7 @@ impl Source {
         // A mere read of a register stores a promise.
         let is_promise =
             |stored: &Bytes| stored.get(2..) == Some(&RegisterKey::promise().bytes()[..]);
+        // Any stream beyond the node's own replicas holds hints or quarantined records.
         self.streams.len() > 1
             || self.store.scan(Space::Records, b"").any(|(stored, _)| !is_promise(&stored))
     }

@@ -120,6 +120,7 @@ impl Shares {
             record_cache =
                 both.saturating_sub(resident(cache)).clamp(record_cache / 8, record_cache);
         }
+        // This is `resident` of the block cache, in a type that cannot overflow. Both caches shrink by one factor.
         let wanted = (u128::from(cache) * 5).div_ceil(4) + u128::from(record_cache);
         let room = u128::from(room);
         let fit = |bytes: u64| {

@@ -57,6 +57,8 @@ impl Threads {
             0 => machine.cpus.min(count(shares.threads / 2, REQUEST_THREAD_BYTES)),
             configured => configured,
         };
+        // Each worker needs a commit queue and a lane, which is a group of partitions. That bounds their number, which
+        // is rounded down to a power of two.
         let queues = count(shares.commit_queue, WORKER_QUEUE_MIN).min(usize::from(LANES));
         let readers = count(shares.threads / 4, READER_BYTES).min(machine.open_files / 32);
         let scanners = count(shares.threads / 4, SCANNER_BYTES).min(machine.open_files / 64);

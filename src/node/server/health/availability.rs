@@ -2,6 +2,8 @@
 //!
 //! A scrape must not wait for peers, so the node collects their reports in the background. If its own
 //! links have changed since then, a scrape judges by those links alone.
+//!
+//! To *judge* is to compute the cluster's health from the reports. The *rest* is the pause between two collections.
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +29,8 @@ const SLOW_FACTOR_MAX: u32 = 10;
 const SPREAD: std::ops::Range<f64> = 0.75..1.25;
 /// While every partition is fully replicated, the rest is this many times longer.
 const HEALTHY_FACTOR: u32 = 5;
-/// Neither reason lengthens the rest beyond this, because alerts wait for the gauges.
+/// Neither good health nor slow judging lengthens the rest beyond this, because alerts wait for the gauges. Only the
+/// size of the cluster can.
 const LENGTHENED_MAX: Duration = Duration::from_secs(120);
 
 /// Collects until `end`.

@@ -136,7 +136,8 @@ async fn collect(node: &impl LocalNode, request: CollectRequest) -> ClusterView 
     health::collect(&mut view, |_| true, |member| ask(node.clone(), member, request.clone())).await;
     node.collector().forget_departed(&view);
     view.since_change_ms = node.collector().since_change_ms();
-    // Of two clocks, the median is the one with the smaller offset. That must not be a wrong local one.
+    // The offsets are measured against the local clock. If that is wrong, they are shifted to the cluster's time.
+    // Otherwise it could pass for the median, which of two clocks is the one with the smaller offset.
     let lead_ms = health::now_ms().cast_signed().saturating_sub_unsigned(node.cluster_time().0);
     if lead_ms.unsigned_abs() > TOLERANCE_MS {
         for offset in view.nodes.iter_mut().filter_map(|peer| peer.clock_offset_ms.as_mut()) {

@@ -18,6 +18,7 @@ pub(super) async fn report(
     request: CollectRequest,
 ) -> Result<NodeReport, String> {
     let reason = |status: tonic::Status| status.message().to_owned();
+    // This request identifies `can-restart`. No other caller waits for the probes.
     if request != CollectRequest::replicas() {
         return cluster::report(node, request).await.map_err(reason);
     }

@@ -34,6 +34,7 @@ pub(crate) async fn refresh(node: &impl LocalNode, wires: &Switchboard) {
     let began = wires.clock.mono();
     let reports = collect(node).await;
     lock(&wires.core).on_node_reports(began, reports);
+    // The core was changed outside the gossip thread, so this wakes that thread to act on the reports.
     wires.mailbox.input(ControlInput::Tick);
 }
 

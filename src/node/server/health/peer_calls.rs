@@ -12,6 +12,9 @@
 //!
 //! Every frame also has the sender's Redis [`Announcement`], and whether it has closed its Redis
 //! ports, so a new stream delivers both. A change is sent in an empty frame.
+//!
+//! A *probe* is a fixed message that any peer answers with an empty frame, which also tests the link. An announcement
+//! describes a node that serves Redis in cluster mode. The *consent* is that of `coterie accept-rollback`.
 
 use std::sync::Mutex;
 use std::time::Duration;

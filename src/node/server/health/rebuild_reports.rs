@@ -1,4 +1,7 @@
 //! Tells the control core of a replacement node which peers still need its predecessor's data.
+//!
+//! A *replacement* has a member's name and a new node ID, as after the loss of its disk. Its admission ends the old ID,
+//! whose disk may be the last copy of data that another node is still rebuilding.
 
 use std::time::Duration;
 

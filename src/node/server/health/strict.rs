@@ -22,6 +22,7 @@ pub(crate) struct CutOff {
 
 struct Period {
     ends: Instant,
+    /// Whether the node has been cut off for less than one full period.
     is_first: bool,
 }
 

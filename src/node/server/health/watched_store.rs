@@ -3,6 +3,8 @@
 //! A read is stalled while its thread completes no read system call. A long scan of a slow disk is
 //! therefore not stalled, and a read that hangs is stalled however many others complete. Where the
 //! kernel does not count those calls, a read is stalled for as long as it runs.
+//!
+//! `try_get` never waits for the disk, and the committer reports its own stalls, so neither is tracked here.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};

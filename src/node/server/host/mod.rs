@@ -250,7 +250,8 @@ impl<C: HostedWorker> Host<C> {
         results
     }
 
-    /// Claims places in the queues of registers, and returns the answers in order.
+    /// Claims places in the queues of registers, and returns the answers in order. A *place* fixes the order of a
+    /// request before that request is sent.
     pub(super) async fn reserve(&self, claims: &[Claim]) -> Vec<Reservation> {
         let mut answers = vec![Reservation::NoProposer; claims.len()];
         let Some(partitions) = self.partitions() else { return answers };

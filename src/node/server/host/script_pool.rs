@@ -97,7 +97,8 @@ impl ScriptPool {
         self.quick.wake();
     }
 
-    /// Returns false if the job belongs in the slow lane.
+    /// Returns false if the job must still run in the slow lane. A job that has finished, but took too long, only marks
+    /// its key as slow.
     fn run_quickly(&self, job: &mut Job) -> bool {
         let key = key_hash(job);
         let is_known = key.is_some_and(|key| lock(&self.slow_keys).contains(&key));
@@ -127,6 +128,7 @@ impl ScriptPool {
         job
     }
 
+    /// Returns whether the job is done. After a panic the node stops, so the job is not run again.
     fn run(&self, job: &mut Job, effort: Effort) -> bool {
         let run = AssertUnwindSafe(|| job.run(self.interpreter, effort, || self.clock.mono()));
         catch_unwind(run).unwrap_or_else(|_| {

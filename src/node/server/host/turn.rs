@@ -263,6 +263,7 @@ pub(super) struct Turn<'a, C> {
     host: &'a Arc<Shared<C>>,
     index: usize,
     pub now: Now,
+    /// The last synced commit. Messages carry it, so that peers can notice if this node's disk is rolled back.
     synced: CommitNumber,
     pub state: &'a mut HostedState<C>,
     wakeups: Wakeups,
@@ -401,6 +402,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
                 self.host.slow.set(&nodes, |id| self.host.name(id));
                 self.post_to_all(&WorkerInput::SlowNodes(nodes));
             }
+            // Some member has register requests, so every worker takes over its register partitions in advance.
             WorkerEffect::RegistersInUse => self.post_to_all(&WorkerInput::RegistersInUse),
             WorkerEffect::Event(event) => events::log(&event, |id| self.host.name(id)),
         }
@@ -501,6 +503,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
             entries: stored.map(|stored| (key, stored)).into_iter().collect(),
             done: true,
         };
+        // After a miss or an error, the read is repeated as a scan, which reports any failure.
         if let Some(Ok(stored)) = self.host.around.store.try_get(space, &key) {
             self.host.recorder.sizes.note(space, &key, stored.as_ref());
             return Some(page(key, stored));

@@ -59,7 +59,9 @@ pub(crate) fn control(
     if let Some(traces) = traces {
         control.note_past(traces);
     }
-    // A volume snapshot keeps inode numbers, so the path and the listener count as well.
+    // The *site* tells a copy of the data directory from its original, so that the copy does not trust the stored
+    // addresses of the original's peers. A volume snapshot keeps inode numbers, so the path and the listener count as
+    // well.
     let path = settings.node.data.canonicalize()?;
     let inode = std::fs::metadata(&path)?.ino();
     let place = format!("{inode} {} {}", path.display(), settings.listen.internal);
@@ -81,8 +83,8 @@ fn seed_kind(seeds: &[Seed]) -> SeedKind {
     }
 }
 
-/// The defect that the environment asks for, by its variant's name: so that what watches a cluster
-/// from outside can be tested on real processes, too, and any defect hunted by any number of seeds.
+/// The deliberate bug that the environment names, in a build that has such bugs. Tests use it to show that their checks
+/// catch the bug in real processes.
 pub(crate) fn seeded_defect() -> Option<SeededDefect> {
     let name = std::env::var("COTERIE_SEEDED_DEFECT").ok().filter(|_| SeededDefect::ENABLED)?;
     Some(SeededDefect::named(&name).unwrap_or_else(|| panic!("there is no defect `{name}`")))

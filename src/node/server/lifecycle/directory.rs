@@ -1,4 +1,7 @@
 //! Opens a node's data directory, and deals with one that is damaged or was removed from its cluster.
+//!
+//! *Consent* is the setting `recovery.accept_rollback`. It expires once the node has been part of a majority, so that a
+//! setting which was left on does not accept a later loss.
 
 use std::path::Path;
 
@@ -57,6 +60,7 @@ impl Directory {
                  node starts empty with a new ID",
                 quarantined.display(),
             );
+            // The loss is deliberate and was just logged, so it is not logged again.
             return opener.open_quietly().map(|(directory, _)| directory);
         }
         // Recovery needs the operator's fresh consent, and a directory that once held data and now waits without it.
@@ -122,6 +126,7 @@ impl<'a> Opener<'a> {
         let Config { node, cluster, recovery, .. } = self.settings;
         let since = SystemClock::start().now().wall;
         let partitions = self.settings.control().partitions;
+        // The store calls this after a loss. The changes give the disk a new node ID, and mark all of its data as lost.
         let begin = |durable: &[(Bytes, Bytes)], has_past, before| {
             let id = NodeId(rand::random());
             let mut changes = control::forget(durable, has_past, before, id, partitions, since);
@@ -139,7 +144,8 @@ impl<'a> Opener<'a> {
                 store::IF_NOT_RESTORED
             )
         })?;
-        // A disk that has forgotten something says so before it is known under another id.
+        // The engine records a new node ID first, and the identity file follows here. A crash in between therefore
+        // cannot leave the new ID without the record of the loss.
         if let Some(id) = control::goes_on_as(&meta) {
             if id != opened.directory.id() {
                 opened.directory.take_node_id(id)?;

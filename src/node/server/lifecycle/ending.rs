@@ -45,6 +45,7 @@ impl Ending {
 
     /// The node must stop as if it had failed, and start again at once.
     pub fn come_back(&self, reason: impl Into<String>) {
+        // After an earlier failure, the node stays down.
         self.0.comes_back.fetch_or(!self.has_failed(), Ordering::SeqCst);
         self.fail(reason);
     }

@@ -52,7 +52,8 @@ pub(super) fn recover(
     options: &StoreOptions,
     resources: Resources,
 ) -> anyhow::Result<()> {
-    // Its data has survived the loss of the membership, or has been recovered before.
+    // A current engine with data is never replaced. That data has survived the loss of the membership, or an earlier
+    // start has recovered it.
     for space in [Space::Records, Space::Hints] {
         if !opened.store.scan(space, b"", b"", 1)?.entries.is_empty() {
             return Ok(());
@@ -70,6 +71,7 @@ pub(super) fn recover(
     };
     let mut old = source.as_ref().map_or(&[][..], |source| &source.control);
     let former_id = source.as_ref().and_then(|source| source.store.former_id);
+    // The source is outdated if the directory had another node ID between that quarantine and its last loss.
     let is_outdated = former_id.is_some_and(|id| Some(id) != control::predecessor(current));
     // The engine's control entries normally replace the current ones. They are dropped if the directory knows its
     // cluster from a later time, or if the control core cannot start from them.
@@ -153,6 +155,7 @@ fn choose_source(settings: &Config, current: &[(Bytes, Bytes)]) -> anyhow::Resul
         tracing::info!("reading {} to recover it", engine.display());
         let store = OfflineStore::open_quarantined(&engine)?;
         let control: Entries = store.scan(Space::Meta, META_PREFIX).collect();
+        // The engine of a removed node or of another cluster is never recovered.
         if !control::may_recover(&control, current) {
             continue;
         }

@@ -139,12 +139,14 @@ async fn live(
     until_told(&node, redis, shutdown).await;
     reports.abort();
     delivery.abort();
+    // A node that has failed acknowledges nothing more, so it has nothing to drain.
     if !node.ending().has_failed() {
         tokio::select! {
             () = drain(&node, &close_grpc, settings.timeouts.replica) => {}
             () = node.ending().failed() => {}
         }
     }
+    // The disk is watched during the drain. From here on, `stop` has its own time limit.
     watch.abort();
     let ending = node.ending().clone();
     stop(node).await;

@@ -132,6 +132,7 @@ impl Node {
             (settings.storage.durability, (recovered, directory.secret()));
         let completions = Completions::new(&mailbox, &ending, clock);
         let reports = completions.clone();
+        // The guard makes older builds refuse the directory before a new feature level is stored in it.
         let guarded = Arc::new(store::FormatGuard::new(store.clone(), directory.path()));
         let committer = Committer::start(guarded, durability, mark, recovered, move |batch| {
             reports.push(batch);
@@ -236,6 +237,7 @@ impl Node {
         self.switchboard.host.give_up();
         self.switchboard.committer.stop();
         if !self.switchboard.ending.has_failed() {
+            // The note lets the next start detect tables that are older than the journal, as in an inconsistent copy.
             self.store.note_flushes();
         }
         self.switchboard.peers.stop();

@@ -272,6 +272,7 @@ impl Outlet for Switchboard {
     fn send(&self, to: NodeId, message: Bytes) {
         let placement = self.host.view().map_or_default(|view| view.newest().tag());
         let synced = self.committer.announced();
+        // Only workers set `confirmed`, which says that this node's disk is known not to be rolled back.
         let header = Header { from: self.me, placement, synced, confirmed: false, trace: None };
         let packet = Packet { header, body: Body::Control(message) };
         if let Some(wake) = self.peers.send(to, &packet) {

@@ -96,6 +96,7 @@ impl<'a> Requests<'a> {
 
     /// Reads a page of a scan, which has charged its pages itself.
     pub async fn page(self, query: ScanQuery) -> Scanned {
+        // For a bounded page, `bytes_max` holds a flag besides the size, and `bound_of` removes it.
         let allowance = Allowance(bound_of(query.bytes_max).unwrap_or(query.bytes_max));
         self.pending(self.host.page(query, micros(self.left())), allowance).await
     }
@@ -122,6 +123,7 @@ impl<'a> Requests<'a> {
         loop {
             let output = self.host.run_keyless(program.clone(), time, micros(self.left())).await?;
             let bytes = output.len();
+            // An output that is small, or fits the room from the last pass, needs no further check.
             if bytes <= room.as_ref().map_or(SMALL_BYTES, Charge::bytes) {
                 tab::keep(bytes);
                 return Some(output);
@@ -129,6 +131,7 @@ impl<'a> Requests<'a> {
                 return Some(output);
             }
             drop((output, room));
+            // The room is doubled, because the next output may be larger.
             room = Some(tab::wait(self.window.pool(), 2 * bytes, self.left() / 2).await?);
         }
     }
@@ -217,6 +220,7 @@ impl<'a> Requests<'a> {
         );
         let mut turn = self.window.enter(count, writes, self.left()).await;
         let may_write = turn.is_some();
+        // Without its writes the call may still get in, if it has both writes and other requests.
         if !may_write && (1..count).contains(&writes.0) {
             turn = Box::pin(self.window.enter(count - writes.0, NO_WRITES, self.left())).await;
         }
@@ -263,6 +267,8 @@ impl<'a> Requests<'a> {
                 oversized(&result).map_or(Ok(result), Err)
             }
         };
+        // `needs_turn` is unrelated to the turns of this file. It holds for a transaction or a query of several
+        // registers.
         let needs_time = request.operation.is_write() || request.operation.needs_turn();
         match self.window.retry(size, needs_time, self.deadline, attempt).await {
             Ok(result) => result,

@@ -14,6 +14,9 @@
 //! - An engine is deleted only if all of it was read, no delete was refused, and each refused value is
 //!   durably in a backup. Nor may the cluster have lost a disk since the node left.
 //! - No failure holds the join back for good. The engine is kept instead, and the log says why.
+//!
+//! Such a node has *quarantined* its old storage engine, and runs on an empty one under a new node ID. To *deliver* the
+//! old engine is to send the cluster the writes that only this engine may have.
 
 mod offer;
 pub(super) mod progress;
@@ -139,6 +142,7 @@ async fn deliver(handle: &NodeHandle, engine: &Path) -> anyhow::Result<Departure
     let owned = engine.to_owned();
     let (id, cluster) = on_thread(move || source::identify(&owned)).await?;
     let departure = learn_departure(handle, id, &cluster).await?;
+    // A node that has handed off its data had delivered everything before it left.
     if matches!(departure, Departure::HandedOff) {
         return Ok(departure);
     }
@@ -151,6 +155,7 @@ async fn deliver(handle: &NodeHandle, engine: &Path) -> anyhow::Result<Departure
     let now = handle.switchboard().clock.now().wall;
     let saved = on_thread(move || save(&owned, &cluster, refused, now)).await;
     tracing::info!("delivered {} to the cluster", count(progress.delivered(), "record"));
+    // The refused writes were saved first, so that they are kept even if the engine was read only in part.
     let deletes = saved.context("cannot save the writes that the cluster refused")?;
     read?;
     ensure!(

@@ -41,6 +41,7 @@ pub(super) async fn all<F: Future<Output = LateOutcome>>(
                 if is_delivered {
                     progress.count_delivered();
                 } else {
+                    // The checksum was verified when the record was read from the old engine.
                     refused.add(write.partition, write.key, write.record.unverified());
                 }
             }

@@ -1,4 +1,6 @@
 //! What a node reports about its quarantined engines and the delivery from them.
+//!
+//! While the report has `holds_join`, the membership coordinator does not add this node to the ring.
 
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;

@@ -46,6 +46,7 @@ fn read(engine: &Path, departure: Departure, out: &mpsc::Sender<LateWrite>) -> a
     }
     let mut selection = Selection::new(&meta, store.clock, departure);
     drop(meta);
+    // Hints come first, because the oldest one shows since when the node was cut off, and so which records are recent.
     for (space, name) in [(Space::Hints, "hints"), (Space::Records, "records")] {
         let mut entries = store.scan(space, b"");
         while let Some((key, value)) = entries.next().filter(|_| !entries.is_damaged()) {

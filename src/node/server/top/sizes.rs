@@ -114,6 +114,7 @@ impl Sizes {
             }
         }
         // The keys that raised the floor may be gone. Those below it then matter, but are unknown.
+        // The floor is therefore reset, and the result is complete only if enough large keys remain to fill a report.
         let floor = self.floor.swap(LARGE_BYTES_MIN, Relaxed);
         let missed = self.missed.fetch_max(floor, Relaxed).max(floor);
         let remaining = rows.iter().filter(|row| row.items == 0 && 2 * row.bytes >= missed).count();
@@ -125,6 +126,7 @@ impl Sizes {
     fn note_register(&self, position: &[u8], bytes: u64) {
         let Some((_, [_, name @ ..])) = split(position) else { return };
         let (is_large, weight) = (bytes > self.floor.load(Relaxed), bytes + name.len() as u64);
+        // A small item is sampled with the probability of its weight divided by `ITEM_SAMPLE_BYTES`.
         if !is_large && xxh3_64(name) % ITEM_SAMPLE_BYTES >= weight {
             return;
         }
@@ -177,7 +179,9 @@ impl Candidates {
         })
     }
 
-    /// A group's estimate also grows with overwrites and reads, so it is corrected even if it is fresh.
+    /// Replaces an estimate with the measured size, and drops a candidate that has become small. A fresh one is never
+    /// dropped, and a fresh key keeps its estimate, because the store may lack its commit. A group's estimate also
+    /// grows with overwrites and reads, so it is corrected even if it is fresh.
     fn correct(&mut self, at: &[u8], bytes: u64, is_group: bool) {
         let Some(known) = self.0.get_mut(at) else { return };
         let was_fresh = std::mem::take(&mut known.is_fresh);

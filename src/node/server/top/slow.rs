@@ -153,6 +153,7 @@ impl SlowRequests {
         log: &SlowLog,
         cx: Cluster,
     ) {
+        // Quota 2 is that of the requests which ran for peers.
         if let Some(view) = self.admit(2, span.1, log, cx) {
             log.record_served(call.0, self.waits.blame(span, partition, &view));
         }

@@ -152,6 +152,7 @@ impl Watch {
         }
     }
 
+    /// Whether a stall has ended since the request began, or one goes on at a party that was asked recently.
     fn has_stalled(&self, since: Mono, now: Mono, stall_min: u64) -> bool {
         let is_stalled = self.timed.is_some_and(|(_, start)| now.micros_since(start) >= stall_min);
         self.last_stall_end > since

@@ -15,6 +15,8 @@
 //!
 //! An unanswered call ends as failed at its request's deadline, or when its peer becomes
 //! unreachable. The host wakes the worker at [`Spans::next_deadline`], even if it is idle.
+//!
+//! A span ends when it is dropped, so removing it from a table ends it as a success.
 
 mod registers;
 mod tables;
@@ -133,6 +135,7 @@ impl Spans {
             (Part::Answer(call, done), _) => {
                 if let Some(call) = self.asked.close(call) {
                     self.current = call.within;
+                    // Only a hint replay is within no span. Once its record is stored, it needs no link any more.
                     if call.within.is_none()
                         && let PeerMessage::WriteReply { answer: WriteAnswer::Stored(hash), .. } =
                             message
@@ -266,6 +269,7 @@ impl Spans {
         }
         let Some(within) = self.current else { return };
         let has_record = changes.iter().any(|change| change.space == Space::Records);
+        // A commit of only hints already has its spans.
         if is_hint && !has_record {
             return;
         }
