@@ -41,7 +41,8 @@ impl Clock {
         Some(stamp)
     }
 
-    /// Advances the clock to a stamp that it issued earlier, and did not follow then because it was too far ahead.
+    /// Advances the clock to `stamp`, however far ahead that is. GC calls this before it removes or prunes a record,
+    /// because the next write of the key can then no longer take that stamp from the record.
     pub fn keep_above(&mut self, stamp: Stamp) {
         self.last = self.last.max(stamp);
     }

@@ -361,6 +361,8 @@ impl Record {
     /// value which fits once can always be overwritten by another of its size.
     pub(crate) fn limited_len(&self) -> usize {
         let values: usize = self.siblings.iter().map(|s| s.value().map_or(0, Bytes::len)).sum();
+        // These are upper bounds: 24 bytes for the format and both counts, 16 for an actor and its stamp, and 52 for a
+        // sibling's dot, flags, expiry, request ID and the length of its value.
         24 + self.seen.entries.len() * 16 + self.siblings.len() * 52 + values
     }
 

@@ -16,6 +16,8 @@
 //! - All three only grow, except for `number` on a node that has learned its state from a peer and opened no round
 //!   since.
 //! - The state is durable before it is announced.
+//!
+//! The *driver* is the replica that leads a round. `Past` lists the earlier rounds whose cuts are still stored.
 
 #[cfg(test)]
 mod model_tests;
@@ -362,6 +364,8 @@ impl Rounds {
     ) -> Option<Record> {
         let gone = self.gone(key)?;
         let kept = (hash() == gone).then(|| remainder(incoming, bygone_max))?;
+        // If nothing remains and the key has a record again, all of `incoming` is merged. The key exists anyway, so
+        // that undoes no removal.
         (!kept.is_empty() || held.is_empty()).then_some(kept)
     }
 

@@ -1,4 +1,7 @@
 //! Which commits a full disk still accepts. The store and the simulator apply the same rule.
+//!
+//! The *reserve* is the room that a full disk still has. It goes only to changes that lead to free space, or that a
+//! read needs. A *freed* value is an expired one whose bytes were dropped.
 
 use crate::model::register::{Purpose, is_register};
 use crate::model::{Record, Sealed};

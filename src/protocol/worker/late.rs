@@ -61,6 +61,7 @@ impl Selection {
                 gc.set_late(partition, matches!(LossMarker::read(value), LossMarker::Moving(_)));
             }
         }
+        // A node that the cluster removed by itself (`Healed`) may have gone on writing while it was cut off.
         let last_contact = match departure {
             Departure::Healed { last_contact } => last_contact.min(clock.wall()),
             Departure::HandedOff | Departure::Forced => clock.wall(),
@@ -102,8 +103,8 @@ impl Selection {
             return None;
         };
         let written = opened.seen().highest().wall();
-        // Not the last round that it opened: if no other member opened that one, they may have used
-        // its number for another cut since.
+        // The write carries the round of this node's hints, and not the last round that it opened. If no other member
+        // opened that one, they may since have used its number to remove other records.
         let round = self.gc.hint_round(partition);
         Some((LateWrite { partition, key, record, round }, written))
     }

@@ -52,11 +52,14 @@ impl LateDelivery {
         };
         let is_relabelled = cx.env.has(SeededDefect::RelabelLateWrites);
         let round = if is_relabelled { RoundNumber(u64::from(u32::MAX)) } else { write.round };
-        // A node may have joined again before it has offered everything. It does not ask itself.
+        // A node may have joined again before it has offered everything. It does not ask itself, and counts as a
+        // replica that lacks the write, so the majority must come from the others.
         let own = route.own_target.and_then(|at| route.targets[at].node);
         let mut replicas: SmallMap<_, _> = own.map(|id| (id, Replica::Lacks)).into_iter().collect();
         for node in route.others().flatten() {
             if cx.rpc.peers.should_ask(node) {
+                // `None` writes to the replica's own copy. `true` sends it like a hint, whose answer always waits for
+                // an fsync.
                 let message =
                     write_message(write.key.clone(), write.record.clone(), None, round, true);
                 let purpose = Purpose::Late(ticket);

@@ -96,6 +96,7 @@ impl Cutoffs {
 
     /// An upper bound on the bytes that these cutoffs add to a record of format 2.
     pub(super) fn encoded_len(self) -> usize {
+        // The 18 bytes are the freed flag of format 3, the flags of the cutoffs, and two stamps.
         if self == Self::NONE { 0 } else { 18 + self.yields_from.map_or(0, |_| 8) }
     }
 

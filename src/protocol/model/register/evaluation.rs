@@ -68,7 +68,8 @@ pub struct Evaluation {
     pub(crate) voids_places: bool,
     /// Whether the register of `state` is closed for a restore.
     pub(crate) is_restoring: bool,
-    /// Whether the other requests must wait, because the last has kept its place or has filled the journal.
+    /// Whether the other requests must wait, because the last has kept its place or has filled the journal. This is
+    /// unrelated to a unit that is closed for a restore.
     pub is_closed: bool,
 }
 
@@ -187,6 +188,7 @@ impl Evaluation {
         request.admit(self.state.size())?;
         let evaluated = operation.evaluate(&self.state, self.time, interpreter, effort)?;
         let Some(Output { step, bytes, extras }) = evaluated else { return Ok(None) };
+        // The expiry of `Store` comes from a TTL, and may be postponed later. That of `StoreUntil` is a point in time.
         let is_relative = matches!(step, Step::Store(_));
         let (status, changed) = match step {
             Step::Keep => (Status::Unchanged, None),
@@ -220,6 +222,8 @@ impl Evaluation {
         interpreter: Interpreter,
         effort: Effort,
     ) -> Result<Option<Answer>, RegisterError> {
+        // `pass_closed` refuses a transaction on a closed unit. If the transaction itself closes or reopens a unit, it
+        // applies that step at once and returns true.
         let (keys, is_on_unit) = (
             transaction.keys(),
             self.workspace().pass_closed(
@@ -255,6 +259,7 @@ impl Evaluation {
                 }
             }
         }
+        // The limit applies to the values both before and after the transaction.
         Transaction::admit(states.iter().map(RegisterState::size).sum(), allowance)?;
         allowance.check(bytes.len())?;
         // Nothing below can fail, so the transaction changes all its registers or none.
@@ -321,6 +326,7 @@ impl Job {
             place: None,
             is_restore: false,
         };
+        // Nothing is stored, so `has_room` is true even on a full disk.
         let evaluation = Evaluation::new(RegisterState::default(), time, true);
         Self { key: None, evaluation, requests: vec![request], stamps: Stamps::default() }
     }

@@ -11,6 +11,9 @@
 //! - A *unit* is a group, or the other registers of a hash tag. A restore *closes* it to clients while it is half
 //!   written.
 //! - An *allowance* is the size of the largest value or result that a request may move.
+//! - A *promise* is the highest ballot that a replica has agreed to. A *fence* is an operation that only forces a
+//!   higher ballot.
+//! - A *program* is a Redis command or script. Its *effort* is the CPU time and memory that it may take.
 
 mod change;
 mod collection;

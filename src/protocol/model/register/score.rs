@@ -71,6 +71,7 @@ impl fmt::Display for Score {
         let magnitude = exponent + digits.ilog10().cast_signed();
         let places = exponent.unsigned_abs() as usize;
         let sign = if self.0 < 0.0 { "-" } else { "" };
+        // These thresholds between plain and scientific notation reproduce Valkey's output.
         if (0..8).contains(&exponent) {
             write!(f, "{sign}{digits}{}", "0".repeat(places))
         } else if exponent < 0 && (places < 7 || magnitude.abs() < 4) {

@@ -196,13 +196,17 @@ pub(crate) fn expiry_of(record: &Record) -> Option<Wall> {
 /// is empty if the register never existed.
 pub(crate) fn without_restamp(record: &Record) -> Option<Record> {
     let mut state = RegisterState::of(record);
+    // A promise or a new value has no higher stamp to undo. A freed value has lost its bytes, so the earlier record
+    // cannot be reproduced.
     if Purpose::of(record) != Purpose::Settle || state.stamp == state.changed || record.has_freed()
     {
         return None;
     }
+    // A tombstone that never changed was stored only by a read. A value without a version is a journal, which stays.
     if state.changed == Stamp::default() {
         return state.value.is_none().then(Record::default);
     }
+    // The margin that later proposers added is taken back too, because records with equal stamps must have equal bytes.
     if let Some(value) = &mut state.value {
         let margin_ms = std::mem::take(&mut value.margin_ms).into();
         value.expiry = value.expiry.map(|expiry| Wall(expiry.0.saturating_sub(margin_ms)));

@@ -91,6 +91,7 @@ impl PipelineWindow {
         }
         let mut claims = Vec::<Claim>::new();
         for (Step { key, access, .. }, index) in &chosen {
+            // Several steps on one key share a claim. It stays a read only if all of them read.
             match claims.get_mut(*index) {
                 None => claims.push(Claim { key: (*key).clone(), access: *access }),
                 Some(claim) if (claim.access, *access) == (Access::Read, Access::Read) => {}
@@ -133,6 +134,7 @@ impl PipelineWindow {
             Some(Reservation::TakingOver) => {}
             Some(_) => self.width = (2 * used).max(WIDTH_MIN),
         }
+        // Contention that made the claims useless doubles the pause. Any other round halves it.
         if !gains && denial.is_some_and(|it| *it != Reservation::TakingOver) {
             self.last_pause = (2 * self.last_pause + 1).min(PAUSE_MAX);
             self.pause = self.last_pause;

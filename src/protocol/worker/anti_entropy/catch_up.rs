@@ -7,6 +7,9 @@
 //! Ordinary keys have hints too, so their verification waits for those, and ignores a mere silence.
 //!
 //! Invariant: a comparison clears only the marks that were last set before it began.
+//!
+//! A session *claims* the marks of its lane when it begins. Setting a mark again takes that claim back, which *renews*
+//! the mark. A *pass* requests one session for each lane that has marks for a peer.
 
 use std::collections::BTreeMap;
 
@@ -171,6 +174,7 @@ impl CatchUp {
         if !cx.rpc.peers.should_throttle(node) || [before, now].contains(&Reach::Away) {
             self.verify_in(KeySpace::Registers, Some(node), trees, &mut cx.env);
         }
+        // Hints cover ordinary keys during a silence, so those are verified only when the peer goes away or returns.
         if (before == Reach::Away) != (now == Reach::Away) {
             self.scope.has_had_fault |= now == Reach::Away;
             self.verify_in(KeySpace::Ordinary, Some(node), trees, &mut cx.env);
@@ -245,6 +249,7 @@ impl CatchUp {
         cx: &mut Context,
     ) {
         self.is_armed = false;
+        // `Partition(0)` stands for any ordinary lane, because only the key space of the argument matters.
         let is_receiving =
             cx.env.now.mono < self.replay_ends || self.awaits_slow_replay(Partition(0), cx);
         for (&(node, space), peer) in &mut self.peers {
@@ -343,6 +348,7 @@ impl Peer {
         }
         let share = schedule.width.sessions() / SESSIONS_DIVISOR;
         let limit = if self.is_failing || is_slow { 1 } else { share };
+        // `confirmed` says that a majority of the members has found that this node's disk was not rolled back.
         while cx.env.conditions.confirmed
             && cx.rpc.peers.should_repair(node, &cx.env)
             && let Some(lane) =

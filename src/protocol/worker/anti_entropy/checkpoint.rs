@@ -6,6 +6,9 @@
 //! The log says how each commit has changed a Merkle tree, so that a restart need not read the records. Each worker of
 //! each process writes its own *stream*, and a *generation* numbers the process. A *dirty marker* invalidates a saved
 //! tree.
+//!
+//! The number of workers can change between processes, so several workers may need one old stream. Each leaves a
+//! *receipt* in it for its own lanes, and the last one deletes the stream.
 
 use std::collections::VecDeque;
 
@@ -127,6 +130,8 @@ impl ChangeLog {
     /// The log entry of the commit that was just issued.
     pub fn append(&mut self, id: &RecordId, delta: u128, cx: &mut Context) -> Change {
         let (partition, sequence, key) = (id.partition, self.issued, id.key.clone());
+        // If the record has a pending commit, this delta builds on it. The entry then counts the unreported commits
+        // before it, so that recovery can distrust it if one of those was refused.
         let unreported = if cx.store.is_durable(id) { 0 } else { sequence - 1 - self.reported };
         let entry = ChangeLogEntry { partition, sequence, unreported, key, delta };
         let change = self.stream.append(&entry, &mut self.buffer);
@@ -246,9 +251,12 @@ impl ChangeLog {
             keys.map(|key| Change { space: Space::Meta, key, value: None }).collect();
         let is_last = done && changes.len() == count;
         if self.old_streams.is_empty() && changes.is_empty() {
+            // Nothing can be deleted now. Entries remain if the page had some that are needed, or if later commits may
+            // have added some.
             self.has_entries = !is_last || covered.sequence < self.issued;
             return self.finish(&mut cx.env);
         }
+        // The last page of an old stream stores `None`, so that `on_commit` moves on to the next stream.
         let last = changes.last().map(|change| change.key.clone());
         self.state =
             CheckpointState::Deleting(last.filter(|_| !is_last || self.old_streams.is_empty()));

@@ -26,6 +26,10 @@
 //! tombstone GC *round* of their copy, so that a replica can refuse *ghosts*: writes that a collected tombstone had
 //! deleted. A *late* copy has missed a round, and may hold some. The *due index* lists records by the time at which GC
 //! or expiry has work for them, and the *name index* lists keys in order.
+//!
+//! A *fold* is one hash over the Merkle roots of a lane. A *loss notice* is an empty push, which says that a copy has
+//! lost data or missed a write. A commit is *reported* once the store has told the worker that it is durable or
+//! refused.
 
 mod batch;
 mod catch_up;
@@ -260,6 +264,7 @@ impl AntiEntropy {
     ) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         let before = cx.env.stats.sync_bytes;
+        // A busy peer refuses a search with `NotNow`, which `on_reply` handles. This call was therefore served.
         session.time_call(&mut self.congestion, true, cx);
         let step = session.on_search_reply(answer, trees, &mut self.limit, cx);
         self.schedule.width.on_answer(cx.env.stats.sync_bytes - before, false);
@@ -364,10 +369,13 @@ impl AntiEntropy {
     /// Carries out a session's next step.
     fn run(&mut self, id: SessionId, step: Step, cx: &mut Context) {
         let step = self.unless_congested(id, step, cx);
+        // The width, which is the number of sessions that may run, adapts to how long each step took. A pause is not
+        // timed.
         let next = (!matches!(step, Step::Pause(_))).then_some(cx.env.now.mono);
         if let Some(session) = self.sessions.get_mut(&id)
             && let Some(began) = std::mem::replace(&mut session.step_began, next)
         {
+            // A request for leaves or for a snapshot begins the next partition, so the previous one is finished.
             let ends_partition = matches!(
                 step,
                 Step::Ask(_, SyncAsk::Leaves)

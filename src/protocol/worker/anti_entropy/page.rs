@@ -109,6 +109,7 @@ impl LocalPage {
     ) -> (Self, Vec<(Key, Option<RecordHash>)>) {
         let keys: Vec<Key> = page.entries.iter().filter_map(|(key, _)| stored_name(key)).collect();
         let end = keys.last().filter(|_| !page.done).cloned();
+        // An empty value stands for a listed key without a record. `verify` would report it as damaged.
         page.entries.retain(|(_, stored)| !stored.is_empty());
         let Self { entries, .. } = Self::verify(partition, page, cx);
         let hash = |key: Key| {

@@ -112,6 +112,8 @@ impl Recovery {
         if !env.owns(entry.partition) {
             return;
         }
+        // The log does not hold the key's previous hash. The recent keys only suggest what to compare, so `None` is
+        // safe.
         recent.push(entry.partition, &entry.key, None, env.config.recent_keys_bytes_max);
         let saved = self.trees.entry(entry.partition).or_default();
         // The saved tree already counts this entry. A leaf is a sum, so adding it twice would corrupt the tree.

@@ -227,7 +227,8 @@ impl Rescans {
         }
     }
 
-    /// Returns whether reading those partitions again can add entries now.
+    /// Returns whether reading those partitions again can add entries now. A full disk takes only entries that are due,
+    /// so the retry waits for the earliest one that was skipped.
     pub fn on_index_timer(&mut self, cx: &mut Context) -> bool {
         self.is_index_armed = false;
         let must_wait = cx.store.is_full && self.skipped.is_some_and(|it| it > cx.env.now.wall);

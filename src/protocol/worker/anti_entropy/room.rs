@@ -27,6 +27,7 @@ pub fn intake(partition: Partition, cx: &Context) -> Intake {
     let Some(first @ 1..) = unread.iter().position(|version| version.is_replica(partition)) else {
         return Intake::Store;
     };
+    // Without an acknowledged version at or after the first one that includes this node, the copy is still early.
     let Some(acked) = unread[first..].iter().find(|it| Some(it.tag()) == view.all_acked) else {
         return Intake::Pause;
     };

@@ -135,6 +135,7 @@ impl Responder {
                 let (leaves, after) = (LeafSet::ALL, Bytes::new());
                 let range = SyncRange { round, leaves, after, end: None, held };
                 let asked = begin_page(request, range, Some((keys, snapshot)), cx);
+                // Outlines are read first. `on_page_read` reads the values only if a large record has to be sent.
                 return self.read_page(asked, false, cx);
             }
         };
@@ -245,6 +246,7 @@ fn compare_lane(
         return SyncAnswer::NotMine;
     };
     let overlap = Overlap::new(view, peer);
+    // A lost partition that has yet to be fetched is left out. Otherwise every other replica would send it too.
     let shared: Vec<_> = overlap.in_lane(lane).filter(|it| !cx.losses.awaits_refill(*it)).collect();
     let Some(roots) = trees.roots(&shared) else { return SyncAnswer::NotNow };
     if fold(roots.iter().copied()) != theirs {

@@ -355,6 +355,7 @@ impl Session {
             self.note_synced(partition);
         } else {
             let walk = self.walk.insert(Box::new(Walk::new(partition, leaves)));
+            // A transfer expects to push what it reads, so starting with outlines would only cost a second read.
             walk.needs_values = matches!(self.goal, Goal::Transfer(_));
             walk.search = ours.zip(cursor).and_then(|(ours, at)| Search::new(ours, (theirs, at)));
         }
@@ -372,6 +373,8 @@ impl Session {
             // Under load, the others differ by the writes in flight.
             differing.retain(|partition| self.claims.contains_key(partition));
         }
+        // The rebuild fetches a lost partition from one replica first. Comparing it now would make this peer send it
+        // too.
         differing.retain(|partition| !cx.losses.awaits_refill(*partition));
         let count = differing.len();
         if let Some(view) = cx.env.view() {
@@ -405,6 +408,7 @@ impl Session {
         };
         let partition = walk.partition();
         let after = walk.start_page(cx.gc.own_round(partition));
+        // If the search cannot explain the rest of the difference, the walk reads all keys of the remaining leaves.
         walk.search.take_if(|search| search.is_exhausted());
         let source = (Space::of_records(walk.needs_values), partition);
         self.stage = SessionStage::Reading;
@@ -470,6 +474,7 @@ impl Session {
     /// Starts the page over after a delay, or gives up with `end`.
     fn retry(&mut self, end: End, cx: &Context) -> Step {
         self.failures += 1;
+        // Only a page is retried here. Without a walk there is no position to keep, so the session ends.
         if self.walk.is_none()
             || self.failures >= ATTEMPTS_MAX
             || !cx.rpc.peers.should_repair(self.peer, &cx.env)

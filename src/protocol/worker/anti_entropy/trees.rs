@@ -233,6 +233,7 @@ impl MerkleTrees {
         // A commit with neither hash deletes a corrupt record. The tree counts an unknown hash for that record,
         // so no log entry can describe the change.
         let is_logged = (before, after) != (None, None);
+        // The commit carries the dirty marker unless an earlier one is known to have stored it.
         let marks = !is_logged && !entry.has_dirty_marker;
         if is_logged {
             changes.push(self.log.append(id, delta(&id.key, before, after), cx));
@@ -279,6 +280,7 @@ impl MerkleTrees {
         self.named.take();
         let entry = self.entry(partition);
         (entry.summary.tree, entry.is_known) = (Tree::default(), false);
+        // Listings rely on a complete name index, so a rescan must confirm it again. The due index only suggests keys.
         entry.summary.indexed = entry.summary.indexed.min(Indexed::Due);
         self.distrust_saved(partition, env);
     }
@@ -458,6 +460,8 @@ impl MerkleTrees {
         self.named.take();
         let commit = self.rescans.on_indexed(partition, durable);
         let has_names = commit.completes_names && !self.rescans.is_due(partition);
+        // The name index counts as complete only if no further rescan is due. After a refusal, the partition is read
+        // again.
         if let Some(entry) = self.entries.get_mut(&partition) {
             if !durable {
                 entry.summary.indexed = Indexed::Nothing;
@@ -590,8 +594,9 @@ impl TreeEntry {
     }
 }
 
-/// Reports that a tree was wrong. Any replica may have settled a register partition on the wrong root, so each gets a
-/// loss notice. No answer is awaited, because a proposer also compares again after a reconnect.
+/// Reports that a tree was wrong. A proposer takes equal roots as proof that replicas hold the same registers, and any
+/// replica may have relied on the wrong root, so each gets a loss notice. No answer is awaited, because a proposer also
+/// compares again after a reconnect.
 fn report_correction(partition: Partition, cx: &mut Context) {
     cx.env.signal(Signal::TreeCorrected(partition));
     let Some(route) = cx.env.route(partition).filter(|_| partition.holds_registers()) else {

@@ -125,6 +125,8 @@ impl Walk {
         for key in page.wanted.iter().filter(|key| self.leaves.contains(leaf_of(key))) {
             let Ok(at) = self.local.binary_search_by(|(local, _)| local.cmp(key)) else { continue };
             let sent = page.records.binary_search_by(|(sent, _)| sent.cmp(key));
+            // If the peer's copy already contains a large local record, nothing is pushed, and its values need not be
+            // read.
             if let (Held::Outline(local), Ok(sent)) = (&self.local[at].1, sent)
                 && theirs[sent].record.contains(&local.shape)
             {

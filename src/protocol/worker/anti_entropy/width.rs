@@ -32,6 +32,7 @@ impl Width {
         if self.window.shrink_if_late(micros, cx.rpc.peers.farthest(&cx.env)) {
             self.grows_from = self.grows_from.max(now.after_micros(micros));
         } else if ends_partition && now >= self.grows_from && cx.rpc.peers.distance(peer) > 0 {
+            // The pages of all sessions should fit into `commit_bytes_max` together.
             let fitting = cx.env.config.tuning.commit_bytes_max / SESSION_BYTES;
             self.window.grow(fitting.clamp(SESSIONS_MIN, SESSIONS_MAX) - SESSIONS_MIN);
             cx.env.signal(Signal::SessionWanted);

@@ -93,6 +93,8 @@ impl Deliveries {
                 let task = Task::Merge(incoming, Waiter::Delivered(id));
                 cx.store.submit(RecordId::own(partition, &hint.key), task);
             } else {
+                // `None` writes to the recipient's own copy. `true` marks a hint, whose answer always waits for an
+                // fsync.
                 let message = write_message(hint.key.clone(), sealed.clone(), None, round, true);
                 let purpose = Purpose::Replay { delivery: id };
                 cx.rpc.call(node, purpose, partition, None, message, &mut cx.env);

@@ -13,6 +13,8 @@
 //!
 //! A *transfer* moves this node's data to the new replicas in a ring change, which waits for it. An *early copy* does
 //! the same before every member has acknowledged the change, and nothing waits for it (see `rebalance`).
+//!
+//! A *pass* scans all hints for one target, and a *delivery* is one hint in flight. The *ledger* counts the hints.
 
 mod delivery;
 mod ledger;
@@ -129,6 +131,7 @@ impl HintedHandoff {
         if let Some(replay) = self.replays.get_mut(target) {
             replay.note_change();
         }
+        // The warning is armed again only at half the limit, so that usage near the limit does not repeat it.
         if self.usage().bytes < cx.env.config.tuning.hint_bytes_max / 2 {
             self.is_full = false;
         }
@@ -289,7 +292,8 @@ impl HintedHandoff {
         }
     }
 
-    /// Whether the target is reachable, or its hints go to other nodes.
+    /// Whether the target is reachable, or its hints go to other nodes: for a transfer or an early copy, or because the
+    /// target has left the ring or was force-removed.
     fn can_replay(&self, target: &NodeName, cx: &Context) -> bool {
         cx.env.view().is_some_and(|view| {
             view.ids

@@ -44,6 +44,7 @@ pub struct Replay {
     is_last_page: bool,
     in_flight: usize,
     window: CongestionWindow,
+    /// The hints that were delivered in all passes, for the log.
     delivered: u64,
     /// Whether the target has failed to store a hint, and has stored none since.
     is_probing: bool,
@@ -63,6 +64,7 @@ enum ReplayState {
 struct Pass {
     /// The store key after which the next page starts.
     cursor: Bytes,
+    /// Whether a hint of this worker was read, or may have been skipped. The pass then cannot prove that none remain.
     found_hints: bool,
     /// `Stats::hints_written` at the start. The pass may miss hints that are written later.
     written_before: u64,
@@ -133,7 +135,8 @@ impl Replay {
         self.pass.has_changed = true;
     }
 
-    /// With `is_full`, the pass starts at the first hint, even if the last pass ended early.
+    /// `is_full` asks for a complete pass, as a transfer or an early copy needs. It starts at the first hint and with
+    /// the whole window, even if the last pass ended early.
     pub fn start_pass(&mut self, transfer: Option<TransferId>, is_full: bool, cx: &mut Context) {
         let resume_after = self.resume_after.take().filter(|_| !is_full);
         self.is_probing &= !is_full;
@@ -209,7 +212,8 @@ impl Replay {
             let most = if is_default { DISTANT_WINDOW - NEAR_WINDOW } else { 0 };
             self.window.on_response(cx.env.now.mono.micros_since(delivery.sent), distance, most);
         } else {
-            // The hint stays, and a recipient that is full may get room only after the transfer.
+            // A refusal alone does not hold up the transfer: the hint stays here, and a full recipient may get room
+            // only after the transfer. A leaving node cannot keep the hint, so its transfer waits.
             let may_stay = !is_leaving(&cx.env) && !cx.env.has(SeededDefect::WaitForFullDisks);
             if delivery.has(Answer::Missed) || !may_stay {
                 self.note_undelivered(delivery.hint.partition, &mut cx.env);

@@ -120,6 +120,7 @@ impl Cleanup {
             cursor.space = Space::Meta;
             return cursor.read(cx);
         }
+        // An empty page here is the end of the due index, so no data remains and this commit removes the dirty marker.
         let mut changes = trees.remove(partition, records == 0).to_vec();
         for (key, value) in page.entries {
             bytes += key.len() + value.len();

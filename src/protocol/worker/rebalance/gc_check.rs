@@ -2,6 +2,9 @@
 //! round has closed without them. Afterwards, the nodes that know its cut may be gone.
 //!
 //! This module only asks. Tombstone GC counts the replies in its state check, and catches up.
+//!
+//! A *newcomer* started with an empty disk, and *learns* the GC state from a peer. That state is *unchecked* until
+//! every member has reported its own (see `tombstone_gc/state_check.rs`).
 
 use std::collections::BTreeSet;
 
@@ -39,6 +42,8 @@ impl GcCheck {
             }
             let is_unchecked = cx.has_learned_gc_state(partition)
                 && cx.gc.get(partition).is_some_and(Rounds::is_unchecked);
+            // A newcomer that has no state yet holds the change too, but sends its own queries. A late copy is not
+            // asked about either, because it is already catching up.
             if is_unchecked || (cx.is_gc_newcomer(partition) && cx.lacks_gc_state(partition)) {
                 remaining.insert(partition);
             }

@@ -32,6 +32,9 @@
 //!
 //! A version's *tag* is its number and its hash. The *view epoch* counts the views that this worker has received. A
 //! *cut* lists the records that a tombstone GC round removes, and a *late* copy has missed such a round.
+//!
+//! A new replica whose disk is full may *defer* its copy, and rebuild it later. A *tracker* is one of the three
+//! reported versions: acked, synced and `reads_ended`.
 
 mod cleanup;
 mod early_copy;
@@ -107,9 +110,12 @@ impl Rebalance {
     pub fn on_view(&mut self, requests: &InFlight<'_>, mut movers: Movers<'_>, cx: &mut Context) {
         let Some(view) = cx.env.view().cloned() else { return };
         self.progress.on_view(view.live().iter().map(Version::tag), cx.env.view_epoch());
+        // If the synced version is no longer live, or there is none yet, the oldest live one takes its place.
         let synced = live_index(&view, self.synced).unwrap_or(0);
         self.synced = view.live()[synced].tag();
         movers.anti_entropy.on_view(cx);
+        // A transfer leads to the newest version that all members have acked, if that is beyond the synced one. It
+        // starts over when that version changes.
         match view.all_acked.and_then(|tag| live_index(&view, tag)).filter(|to| *to > synced) {
             Some(to) if self.transfer.as_ref().map(Transfer::version) != view.all_acked => {
                 let transfer = Transfer::begin(&view, to, &mut movers, cx);
@@ -194,6 +200,7 @@ impl Rebalance {
             self.progress.reads_ended(&view, requests.coordinator.read_placements());
         let (exchanges, hints) = self.poll_transfer(movers, cx);
         let mut waiting = Waiting { ops, reads, exchanges, hints };
+        // This is decided before the early copy is counted. That copy can wait for days, and sets its own time to poll.
         let is_behind = waiting != Waiting::default() || acked != view.newest().tag();
         if let Some(early) = &mut self.early {
             waiting.exchanges = exchanges.max(early.poll(self.synced, movers, cx));

@@ -41,6 +41,7 @@ pub fn awaited<'a>(
     let has_majority = size(last) >= majority(size(last)) + deferred + removed;
     let may_defer = has_majority && (all_answered || !leaves);
 
+    // Apart from the seeded defects, a target stays if it is a replica of the base.
     let stays = |target: &Target| {
         (target.versions.contains(base) && !env.has(SeededDefect::WaitForFullDisks))
             || (env.has(SeededDefect::SkipTooManyReplicas)

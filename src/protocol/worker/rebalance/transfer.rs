@@ -146,8 +146,8 @@ impl Transfer {
         // Acknowledged writes may depend on the lost data, so it is pushed after the rebuild. A full
         // disk cannot rebuild it before the change has ended, and the other replicas push it too.
         let awaits_rebuild = cx.is_any_rebuilding(partition) && !cx.store.is_full;
-        // Without its Merkle tree, a partition would be read in full here and on every replica,
-        // even if most of it was transferred before a restart.
+        // A late copy may hold deleted values, so it must catch up first. Without its Merkle tree, a partition would be
+        // read in full here and on every replica, even if most of it was transferred before a restart.
         if awaits_rebuild || cx.gc.is_late(partition) || movers.trees.is_pending(partition) {
             return;
         }
@@ -166,6 +166,8 @@ impl Transfer {
         if !awaited.iter().any(|replica| replica.versions.contains(last)) {
             self.uncopied.remove(&partition);
         }
+        // An early copy completes the partition without its unreachable replicas, and `resume_skipped` returns to them.
+        // An awaited replica that has already answered has deferred its copy, so it is asked again only after a pause.
         let mut is_complete = true;
         for replica in awaited {
             let is_due =

@@ -12,6 +12,9 @@
 //! a node's directory. Its node gets a new ID, and `View::has_past` is then true. A *late* copy has missed a tombstone
 //! GC round, and must drop the values that the round deleted before it is rebuilt. An *arc* is an ordinary partition
 //! together with its register partition.
+//!
+//! A *route* lists a partition's replicas in all live placement versions. A *fenced* node ID has been replaced or
+//! removed for good. A *ghost* is a write that a collected tombstone had deleted.
 
 mod notice;
 mod partitions;

@@ -73,6 +73,8 @@ impl LossNotice {
         self.has_reached_replicas(route) && self.recipients(route, cx).is_empty()
     }
 
+    /// The reachable nodes that have yet to answer. A replica is called without a limit, and any other member at most
+    /// `CALLS_MAX` times.
     fn recipients(&self, route: &Route, cx: &Context) -> BTreeSet<NodeId> {
         let view = &route.view;
         let members = view.members().into_iter().filter_map(|name| view.ids.get(name).copied());

@@ -56,6 +56,8 @@ impl PartitionRebuild {
     /// Loads a page of lost-partition markers at startup.
     pub fn load(prefix: &[u8], page: &Page, cx: &mut Context) {
         for (partition, mark) in cx.env.entries(prefix, page) {
+            // A marker of an ordinary partition covers its register partition too. `Moving` is a loss whose quarantine
+            // was interrupted. `Elsewhere` says that no data is missing, and only the GC state must be learned again.
             let mark = LossMarker::read(&mark);
             for partition in [partition, partition.registers()] {
                 match mark {
@@ -128,6 +130,7 @@ impl PartitionRebuild {
         if cx.gc.is_late(partition) {
             return;
         }
+        // `None` means that this node has nothing to rebuild, usually because it is no longer a replica.
         if unmerged(partition, cx).is_none() {
             self.skip(partition, sync, cx);
         } else if self.is_rebuilt(partition, cx) {

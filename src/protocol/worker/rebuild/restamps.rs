@@ -7,6 +7,9 @@
 //!
 //! This is safe because the copy counts as lost. If only one replica has lost data, another one has
 //! every stamp that a quorum has stored.
+//!
+//! A read of a register that never existed can store a tombstone. That record has no change to return to, so the pass
+//! deletes it. The partition's journal, which holds the states of a committed transaction, is left as it is.
 
 use bytes::Bytes;
 use coterie_base::Partition;
@@ -75,9 +78,13 @@ impl Restamps {
     }
 }
 
+/// The change that takes back a stored record's higher stamp, if it has one. A corrupt record is left to the rebuild.
 fn undo((key, stored): (Bytes, Bytes)) -> Option<Change> {
+    // A journal has no stamp to return to. Its `changed` is not a version, and only tells whether it holds new values.
     let id = RecordId::from_record_key(&key).filter(|id| !RegisterKey::is_journal(&id.key))?;
     let record = without_restamp(&id.open(stored).ok()?)?;
+    // An empty result means that the register never changed. Its tombstone would outrank a create that this disk has
+    // lost, so the record is deleted.
     let value = (!record.is_empty()).then(|| record.seal(id.partition, &id.key).stored().clone());
     Some(Change { space: Space::Records, key, value })
 }

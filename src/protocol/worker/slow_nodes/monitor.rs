@@ -63,6 +63,7 @@ pub struct Monitor {
 
 #[derive(Debug, Default)]
 struct Member {
+    /// The process that last answered. The samples of an earlier process are dropped.
     boot: Option<Boot>,
     history: History,
     /// When its oldest unanswered ping was sent. A pause of any length therefore makes one sample.
@@ -123,6 +124,7 @@ impl Monitor {
         let Some(view) = cx.env.view().cloned() else { return };
         let now = cx.env.now.mono;
         let is_busy = now < self.busy_until || !self.slow.is_empty();
+        // The monitor goes to sleep and withdraws its suspects. The timer is not armed again until `wake`.
         if self.awake_until.take_if(|until| !is_busy && *until <= now).is_some() {
             self.members.values_mut().for_each(|member| member.pinged = None);
             self.suspects.clear();
@@ -145,6 +147,7 @@ impl Monitor {
         if include_all_replicas(&slow, &view) {
             slow.clear();
         }
+        // A node that this one cannot send to is down rather than slow, and requests already avoid it.
         slow.retain(|&node| cx.rpc.peers.should_send(node));
         if slow != self.slow {
             self.slow.clone_from(&slow);

@@ -32,6 +32,8 @@ fn most_suspected(all: &[Suspicion]) -> Option<NodeId> {
     suspects.cold_sort();
     let is_mutual =
         |it: &&Suspicion| it.by != it.of && all.contains(&Suspicion { by: it.of, of: it.by });
+    // The first arm needs at least two witnesses. Otherwise the higher node ID of a mutual suspicion is picked, so that
+    // all members choose the same end of the link.
     match suspects.chunk_by(PartialEq::eq).max_by_key(|same| same.len())? {
         [node, _, ..] => Some(*node),
         _ => all.iter().filter(is_mutual).map(|it| it.of).max(),

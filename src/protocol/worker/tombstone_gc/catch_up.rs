@@ -272,6 +272,8 @@ impl CatchUp {
             }
         }
         let others = self.may_know(&route);
+        // A replica that has learned its state waits for unreachable members without a limit, so their silence uses up
+        // no attempts.
         let must_wait = has_learned && !cx.rpc.peers.should_ask_all(others.iter().copied());
         self.attempts = if must_wait { 0 } else { self.attempts + 1 };
         // The limit on attempts applies only once a member has said that it does not know the cuts. Silence alone never
@@ -299,11 +301,13 @@ impl CatchUp {
 
     /// Whether other replicas have reported their state, and none has a newer copy than this one.
     fn may_be_newest(&self, route: &Route) -> bool {
+        // A report without a round sorts below every number, so such a replica never counts as newer.
         let newest = route.others().flatten().filter_map(|id| self.age_of(id)).max();
         route.own_target.is_some() && newest.is_some_and(|it| it <= Some(self.after))
     }
 
-    /// What a replica has reported about the round that its data dates from, if anything.
+    /// The round that a replica's data dates from. The outer `None` means that it has not reported. `Some(None)` means
+    /// that it has reported, but cannot name a round.
     #[expect(clippy::option_option, reason = "a report may say that the round is unknown")]
     fn age_of(&self, id: NodeId) -> Option<Option<RoundNumber>> {
         self.rebuilding.get(&id).copied().map(Some).or(self.reported.get(&id).copied())

@@ -170,6 +170,7 @@ impl Driver {
         }
         match ack.stage {
             RoundStage::Surveying | RoundStage::Opening => {
+                // Every member has now opened this round, which makes up for any abandoned one.
                 self.abandoned.remove(&partition);
                 round.enter(RoundStage::Draining, cx);
             }
@@ -241,6 +242,8 @@ impl Driver {
         let cut = cut.filter(|cut| !cut.is_empty() || self.abandoned.contains(&partition));
         if let Some(cut) = cut.filter(|_| !self.is_driving(partition)) {
             self.survey(partition, cut, cx);
+            // The scan continues after this round: from its start if the dead records were passed over, or else from
+            // where the cut became full.
             if prefer_live {
                 self.sweep.mark_unfinished(partition, start);
             } else if is_full {
@@ -265,6 +268,7 @@ impl Driver {
             let Rounds { number, closed, cut, .. } = cx.gc.state(partition);
             let is_undriven = is_driver(partition, cx) && !self.is_driving(partition);
             if let Some(cut) = cut.filter(|_| is_undriven) {
+                // A round that has closed here must be finished everywhere. Any other starts again at its opening.
                 let stage =
                     if closed == number { RoundStage::Closing } else { RoundStage::Opening };
                 self.rounds.insert(partition, Round::start(partition, number, cut, stage, cx));

@@ -8,6 +8,9 @@
 //! `clock.max_skew` after its expiry, measured by the lower bound of the current time.
 //!
 //! The sweep also deletes the entries of the due index that a fault has left stale.
+//!
+//! A *range* is a partition's records, or its hints for one target. To *refile* a record is to correct its entry in the
+//! due index. The *window* is the work whose commits the sweep has not yet waited for.
 
 use std::collections::BTreeMap;
 

@@ -15,6 +15,10 @@
 //!
 //! A partition's first replica is the *driver* of its rounds. The *due index* (`services/due_index.rs`) lists records
 //! by the time at which they can be freed or collected, so that a sweep reads no others.
+//!
+//! A partition's *GC state* holds the numbers of its last opened, drained and closed rounds. A node that lacks it
+//! *learns* it from a peer. A partition is *busy* while a change of that state, or a catch-up, is in progress. A node
+//! is *confirmed* once a majority has found that its disk was not rolled back.
 
 mod candidates;
 mod catch_up;
@@ -211,6 +215,7 @@ impl TombstoneGc {
         data: &impl LocalData,
         cx: &mut Context,
     ) {
+        // A catch-up and a round share this timer, and the catch-up takes precedence. Its end cancels any round.
         match self.catch_ups.get_mut(&partition) {
             Some(catch_up) => catch_up.on_timer(&mut self.quarantine, data, cx),
             None => self.driver.on_round_timer(partition, cx),
@@ -284,6 +289,7 @@ impl TombstoneGc {
         cx: &mut Context,
     ) -> Option<(Incoming, Waiter)> {
         let Some(kept) = removal::collect(id, record, hash, cx) else {
+            // The record is gone or has changed. Nothing is written, so the entry counts as applied at once.
             self.participant.on_entry_applied(id.partition, true, cx);
             return None;
         };
@@ -424,6 +430,8 @@ impl TombstoneGc {
                 self.participant.on_drain(request, number, id, data, cx);
             }
             RoundMessage::Close { number, id } => {
+                // A node that lacks the state learns it from the close: this round is both the last opened and the last
+                // closed.
                 self.learn_state(partition, number, number, data, cx);
                 if let Some(MissedRound(closed)) =
                     self.participant.on_close(request, number, id, cx)

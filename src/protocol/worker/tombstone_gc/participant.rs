@@ -332,6 +332,7 @@ impl Participant {
         cx: &mut Context,
     ) {
         self.committing.remove(&partition);
+        // If this commit ended a drain, its barrier comes down. The new state replaces it, or the drain has failed.
         self.drains.end(partition, cx);
         if !durable {
             return;
@@ -387,6 +388,8 @@ impl Participant {
     fn finish_look(&mut self, look: Look, cx: &mut Context) {
         let Look { from, partition, number, to_open, held } = look;
         let request = Request { from, partition };
+        // A request to open gets a survey reply too if a record has changed. The driver then starts again without that
+        // key.
         let Some(cut) = to_open.filter(|_| held.iter().all(Option::is_some)) else {
             let held = held.iter().map(Option::is_some).collect();
             return request.reply(RoundMessage::Surveyed { number, held }, cx);

@@ -7,6 +7,9 @@
 //!
 //! The relay decides nothing and stores nothing. To a round it is a network, which may lose, delay
 //! or repeat a message. Any member can be the relay, and drivers need not agree on one.
+//!
+//! A request makes four *hops*: `Ask` from the driver to the relay, `Request` on to each member, `Confirm` back to the
+//! relay, and `Confirmed` to the driver. A refusal (`Behind`) goes straight to the driver.
 
 use std::collections::BTreeMap;
 
@@ -142,6 +145,8 @@ impl Relay {
             env.arm(env.now.mono.after_micros(pause(outbox, env)), Timer::GcBatch(outbox));
         }
         let key = (to, entry.request.partition, entry.request.driver, entry.hop);
+        // Entries of one request are combined. A different request of the same driver replaces the queued one. That is
+        // like a lost message, which the driver repeats if it still needs it.
         match queue.get_mut(&key) {
             Some(queued) if queued.request == entry.request => queued.members.extend(entry.members),
             _ => drop(queue.insert(key, entry)),

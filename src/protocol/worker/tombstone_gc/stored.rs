@@ -47,6 +47,7 @@ pub fn mark_joined(view: &View, cx: &mut Context) {
     };
     let stay = Stay { id: view.me, joined: first.tag().number };
     let before = cx.gc.joined(view.me);
+    // `is_first` stays true until this node ID joins a second time. After that, its disk may hold state from before.
     let is_first = before.is_none_or(|before| before.is_first && before.stay == stay);
     let joined = Joined { stay, is_first };
     if before != Some(joined) {

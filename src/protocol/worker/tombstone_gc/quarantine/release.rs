@@ -208,6 +208,8 @@ impl Release {
         if mem::replace(&mut self.kept, kept) != kept || freed > 0 {
             env.event(WorkerEvent::QuarantineChecked { freed, kept });
         }
+        // Another pass follows soon if this one may have missed keys or evidence, or has made progress. If nothing was
+        // kept or added, the release stays idle.
         if has_new_keys || (kept > 0 && (is_hurried || freed > 0)) {
             self.rest(RETRY_MS, env);
         } else if kept > 0 {

@@ -245,6 +245,8 @@ impl Sift {
     }
 
     fn commit(&mut self, batch: Batch, evidence: Evidence, cx: &mut Context) -> SiftProgress {
+        // Unmatched and superseded entries all leave their place. A record that a newer replica holds unchanged is in
+        // neither list, and stays.
         let mut changes = Vec::new();
         for id in batch.unmatched.iter().map(|(id, _)| id).chain(&batch.superseded) {
             if id.hint_for.is_none() {
