@@ -225,6 +225,8 @@ impl<T> Broadcast<T> {
             && let Some(peer) = self.peers.get_mut(&header.callee)
         {
             peer.acked = peer.acked.max(header.position);
+            // An answer repeats the time at which its call or probe was sent. Only a timely one ends the peer's
+            // lateness.
             peer.is_late &= now.micros_since(header.sent) >= WAIT_MICROS;
             if hop == header.callee {
                 peer.detour = 0;

@@ -122,6 +122,8 @@ impl Absences {
     /// Applies the next log entry. `members` is the size of the cluster after it.
     pub(crate) fn apply(&mut self, admission: &Admission, members: usize) {
         let name = &admission.name;
+        // Any removal ends the state of being out. A member that was out keeps the seat that it got then, and its
+        // removal leaves the baseline alone unless an operator has forced it.
         let was_out = admission.removes() && self.out.remove(name);
         match &admission.note {
             Some(Note::Policy(policy)) => {
@@ -157,6 +159,8 @@ impl Absences {
         }
     }
 
+    /// Keeps the seat of a name, or forgets it if there is none. `is_invited` is true only if healing took the name
+    /// out.
     fn set_seat(&mut self, name: &NodeName, seat: Option<&Seat>, is_invited: bool) {
         match seat {
             Some(seat) => {

@@ -44,7 +44,7 @@ pub(crate) struct Probes {
     /// Answers to earlier probes are ignored.
     valid_from: Mono,
     next_round: Mono,
-    /// When a full burst is allowed again.
+    /// When a full burst is allowed again. Each probe outside a round postpones it, as in a token bucket.
     rested: Mono,
     /// When each peer was last probed, and when it was last probed or answered.
     contacts: SmallMap<NodeId, (Mono, Mono)>,
@@ -132,12 +132,14 @@ impl Probes {
         wall: Wall,
         cluster_time: Option<Wall>,
     ) {
+        // The nonce rounds `sent` down to a millisecond, so a valid probe can seem that much older than `valid_from`.
         if sent.after_millis(1) <= self.valid_from || sent > now {
             return;
         }
         self.contacts.entry(from).and_modify(|(_, last)| *last = now);
         let trip_ms = now.micros_since(sent) / 1000;
         // The peer read its clock during the round trip, so it now shows at least `wall`, and at most one trip more.
+        // The extra millisecond allows for rounding.
         let bounds = |wall| {
             let low = ClockBase::of(Now { mono: now, wall });
             Interval { low, high: low.plus(most_elapsed(trip_ms) + 1) }

@@ -12,6 +12,9 @@
 //!
 //! Clocks are compared as a `ClockBase`: their reading when the local monotonic clock was zero. It stays constant until
 //! that clock is stepped, so readings of different ages are comparable.
+//!
+//! Two clocks *agree* if they are within the tolerance, `TOLERANCE_MS`. A *dissenter* is a member whose clock provably
+//! differs from the local one.
 
 use std::collections::BTreeSet;
 
@@ -214,9 +217,11 @@ impl Clocks {
         } else if !is_blip {
             self.confirm(&poll, local);
         }
+        // Once the range is narrow again, it no longer matters where its ends came from.
         self.is_inherited &= self.time.is_some_and(|it| it.width_ms() > TOLERANCE_MS);
         // A step forward may be the end of a suspension, which must not shorten new TTLs.
         let ahead = if is_blip { Some(local) } else { poll.told.map(|it| it.low).or(self.ahead) };
+        // The later time is cut to what a majority's clocks allow, and dropped once the confirmed time has reached it.
         self.ahead = ahead
             .map(|ahead| poll.median.map_or(ahead, |median| ahead.min(median.high)))
             .filter(|&ahead| self.time.is_none_or(|it| ahead > it.high.plus(TOLERANCE_MS)));
@@ -242,6 +247,7 @@ impl Clocks {
     fn confirm(&mut self, poll: &Poll, local: ClockBase) {
         // A minority never moves the time: its fast clocks would expire values early, and repair would spread the loss.
         let Some(median) = poll.median else { return };
+        // A running node keeps its time while that fits the bounds. Otherwise it starts over from the bounds.
         let kept = self.time.filter(|it| it.gap_ms(median) <= TOLERANCE_MS);
         self.is_inherited &= kept.is_some();
         let mut time = kept.unwrap_or(median);

@@ -1,4 +1,7 @@
 //! Decides whether this node may take part in a bootstrap, and explains why not.
+//!
+//! *Consent* is an operator's permission to create the cluster. An open attempt of `coterie init` gives it briefly, and
+//! a setting gives *standing* consent. That is unrelated to `Standing`, a node's role in an existing cluster.
 
 use std::net::SocketAddr;
 
@@ -16,6 +19,7 @@ use crate::defect::SeededDefect;
 enum Obstacle {
     /// The node at this address knows a cluster of this name.
     Member(SocketAddr),
+    /// The data directory has belonged to a cluster or has lost writes, and recovery does not allow a bootstrap now.
     Past,
     UnresolvedSeeds,
     UnaskedSeed(SocketAddr),

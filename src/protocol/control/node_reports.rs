@@ -36,7 +36,8 @@ pub(crate) struct NodeReports {
     by_node: SmallMap<NodeId, NodeReport>,
     began: Option<Mono>,
     asked: Option<Mono>,
-    /// A driver that knows only the released interface collects nothing.
+    /// Whether the driver collects reports. Without that, the empty set counts as fresh, so that nothing waits for
+    /// ever.
     has_collector: bool,
 }
 

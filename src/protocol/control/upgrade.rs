@@ -288,6 +288,8 @@ impl Upgrade {
     ) -> Result<(), Rejection> {
         let mine = self.requirement();
         if hello.requirement != Some(mine) {
+            // A non-member is followed only to a level that this node has prepared, which no older build can open
+            // anyway. The hello is rejected in any case, and the peers connect again once their requirements are equal.
             let is_credible = |theirs: &Requirement| {
                 speaks_for(cluster, hello.record.descriptor.id)
                     || theirs.level <= self.durable.prepared

@@ -12,7 +12,8 @@ use super::placement::Placement;
 
 /// Received data is also in the journals for a while. They hold about this much under writes.
 const JOURNAL_BYTES_MAX: u64 = 256 << 20;
-/// The ballast and the minimum of free space each grow with the data, by at most this part of it.
+/// The ballast (a file that reserves space for a full disk) and the minimum of free space each grow with the data, by
+/// at most this part of it.
 const RESERVE_DIVISOR: u64 = 16;
 
 /// The file system of a node's data directory, in bytes.
@@ -55,7 +56,7 @@ struct Moved {
 }
 
 impl DiskUse {
-    /// Whether the disk is full, or nearly so.
+    /// Whether the disk is *low*: it has less than twice the minimum of free space.
     pub fn is_low(self) -> bool {
         self.shortfall() > 0
     }

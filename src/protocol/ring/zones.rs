@@ -53,6 +53,7 @@ pub(crate) fn one_has_majority(view: &View, partition: Partition) -> bool {
     view.live().iter().any(|version| {
         let zones = || zones_of(&version.placement, partition);
         let needed = majority(version.placement.replicas.into());
+        // A member without a zone could be in any, so it counts toward each.
         zones().any(|zone| zones().filter(|&it| it == zone || it.is_empty()).count() >= needed)
     })
 }

@@ -29,6 +29,7 @@ impl Acceptor {
         Self { vote, ..Self::default() }
     }
 
+    /// Call it only for a rolled-back disk, and only with the operator's consent.
     pub(super) fn inherit_vote(&mut self) {
         self.inherits_vote = true;
     }
@@ -105,6 +106,8 @@ impl Acceptor {
         }
         let departs = admission.removes() && from == admission.predecessor;
         let takes_out = admission.takes_out();
+        // An entry displaces a node if it takes that node out, or fences it without its own request. `must_go` is true
+        // in the two exceptions that the module describes, in which even a running node is displaced.
         let displaces = takes_out || (!admission.enters() && !admission.reaffirms() && !departs);
         let must_go = *commanded && (takes_out || self.is_blocked_by(topology, &admission.name));
         // Fencing is permanent, and a running node may hold writes that too few others have.

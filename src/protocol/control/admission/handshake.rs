@@ -89,6 +89,7 @@ fn reject_own_id(env: &mut Env, record: &PeerRecord) -> Rejection {
     if env.cluster_id.is_none() {
         env.stop(ControlEffect::Stop(why.clone()));
     }
+    // An unconfirmed node of an existing cluster cannot tell which of the two is the copy, so it only asks for a retry.
     RejectionCode::Later.with(why)
 }
 
@@ -111,7 +112,8 @@ fn check_name(
         }
         match cluster.ids.get(name).copied() {
             Some(present) if present == id => return Ok(()),
-            // Several nodes may claim one name. Paxos decides between them.
+            // Several nodes may claim one name, and Paxos decides between them. But if this node is itself one of them,
+            // it skips this arm, and rejects the other below for having its name.
             Some(present) if *name != env.identity.name || present == env.identity.id => {
                 return check_replacement(env, peers, record, present);
             }

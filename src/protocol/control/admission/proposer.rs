@@ -35,7 +35,7 @@ const NAME_TAKEN_MICROS: u64 = 6_000_000;
 const ROUND_MICROS: u64 = 8_000_000;
 /// How long a replacement waits for all reachable members to check on its predecessor.
 const DEFER_MICROS: u64 = 1_500_000;
-/// How long a member's objection counts.
+/// How long an *objection* counts: a member's veto, its reason not to vote yet, or its report of a running predecessor.
 const OBJECTION_MICROS: u64 = 10_000_000;
 /// A node that learns of an admission forwards it to this many random peers.
 const FORWARDED_TO: usize = 3;
@@ -50,20 +50,25 @@ pub(crate) struct Admissions {
     /// The member that an admin command on this node is removing, and its `accept_loss`.
     forced_removal: Option<(NodeName, bool)>,
     round: Option<Bid>,
+    /// A round that began recently keeps the next attempt from starting another.
     round_started: Option<Mono>,
+    /// The highest round of a ballot that this proposer has used or been outbid by.
     highest_round: u64,
     has_heard_stand_in: bool,
     next_attempt: Option<Mono>,
     /// Another proposer's value that a member vetoed, and when.
     vetoed: Option<(Admission, Mono)>,
+    /// The text and time of the last objection. It only explains a wait to the operator.
     objection: Option<(String, Mono)>,
     /// The first and last reports that this node's predecessor is running.
     name_taken: Option<(Mono, Mono)>,
+    /// When this node last had a reason to let the members check on its predecessor first.
     deferred_at: Option<Mono>,
     /// The instance that was last logged as delaying a placement version.
     logged_delay: Option<u64>,
     /// The last instance that this proposer has decided.
     decided: Option<u64>,
+    /// A write of admissions is in progress.
     writing: bool,
 }
 
@@ -141,6 +146,7 @@ impl Admissions {
         note: Option<Note>,
     ) {
         let is_new = self.proposals.insert(name, Proposal { id, predecessor, note }).is_none();
+        // Callers repeat their proposals, so only the first one may restart the round. Further ones wait their turn.
         if is_new && self.proposals.len() == 1 {
             self.restart_round(env);
         }
@@ -299,6 +305,7 @@ impl Admissions {
         self.request(env, peers, topology, &self.claim(topology, ballot, value, false));
     }
 
+    /// Builds a Paxos request: an accept if `accept` is true, and otherwise a prepare.
     fn claim(
         &self,
         topology: &Topology,
@@ -403,6 +410,7 @@ impl Admissions {
                 return;
             }
             Ruling::Lives(id) => {
+                // This only selects the advice. Two nodes share a name only if the veto concerns this node's own claim.
                 let claims_own = bid.own().id == env.identity.id
                     && !bid.anothers().is_some_and(Admission::takes_out);
                 let heard = format!(

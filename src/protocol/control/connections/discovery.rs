@@ -377,6 +377,8 @@ impl Discovery {
                 notes.push(delete(key(&name)));
             }
         }
+        // The location must wait until the stored records are used or dropped, or the next start would use them
+        // unchecked.
         if self.undecided.is_some() || notes.is_empty() {
             return;
         }

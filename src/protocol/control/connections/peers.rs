@@ -465,6 +465,8 @@ impl Peers {
     /// Returns whether a failed dial makes the peer a suspect. It does so once per disconnection.
     pub(crate) fn suspect(&mut self, env: &Env, id: NodeId) -> bool {
         let Some(peer) = self.map.get_mut(&id) else { return false };
+        // A failed dial is evidence only against a peer that had a stream and has lost it, and whose datagrams have
+        // stopped.
         let gossips = peer.last_datagram.is_some_and(|at| env.is_within(at, DATAGRAM_FRESH_MICROS));
         let was_lost = !peer.is_connected() && peer.disconnected_at.is_some() && !gossips;
         let is_new = was_lost && !peer.suspected && peer.gossip_state() == MemberState::Alive;
@@ -477,6 +479,8 @@ impl Peers {
         let Some(peer) = self.map.get_mut(&id) else { return };
         let since = peer.sight.filter(|old| old.state == seen.state).unwrap_or(seen).since;
         peer.sight = Some(GossipState { since, ..seen });
+        // Gossip can be wrong about a connected peer, because only its datagrams may be lost. The peer counts as dead
+        // only if its stream has also been silent since that verdict, for `PROBE_MICROS`.
         let has_spoken = peer.last_message.is_some_and(|at| at > since);
         if seen.state == MemberState::Alive {
             peer.presumed_dead = false;

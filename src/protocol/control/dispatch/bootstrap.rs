@@ -21,6 +21,8 @@ impl Control {
         }
         let may_create = self.creation().may_create();
         let Self { env, peers, bootstrap, upgrade, .. } = self;
+        // The initial members agree on a feature level while they promise, and create the cluster only once it is
+        // active.
         upgrade.advance(env, peers, None);
         let awaits_level =
             bootstrap.missing(env).is_empty() && upgrade.delays_bootstrap(env, peers);
@@ -53,14 +55,16 @@ impl Control {
         self.topology.install(&mut self.env, cluster.clone(), StoredRing::default());
         self.check_standing();
         self.refresh_view();
-        // Initial members with standing consent compute the record, or else get it in an exchange.
+        // After `coterie init`, only this node had the consent, so it sends the record to all peers. Otherwise only
+        // non-members get it, because initial members compute it themselves or get it in an exchange.
         for id in self.peers.connected() {
             if self.bootstrap.init.has_created() || !cluster.is_voter(id) {
                 let bootstrapped = Some(cluster.record.clone());
                 self.peers.push(&mut self.env, id, Push { bootstrapped, ..Push::default() });
             }
         }
-        // The source may wait for this before it answers `coterie init`.
+        // Even an empty push carries the cluster ID, which tells the record's source that this node has stored it. The
+        // source may wait for that before it answers `coterie init`.
         if let Some(source) = source {
             self.peers.push(&mut self.env, source, Push::default());
         }

@@ -35,6 +35,7 @@ impl Control {
             Pending::Features(steps) => {
                 let was_below_floor = self.upgrade.is_below_floor();
                 let has_risen = self.upgrade.on_durable(env, peers, topology.cluster(), steps);
+                // Below the floor, the components have not started yet. Starting them also publishes the view.
                 if has_risen && was_below_floor {
                     self.on_floor_reached();
                 } else if has_risen {
@@ -101,6 +102,7 @@ impl Control {
         // This node may have voted to remove a name that a version adds. It withholds its ack until that is decided,
         // so that the older version stays live with all its replicas.
         let held = self.admissions.acceptor().held_version(&self.topology);
+        // The limit is the version before the held one, which is never the oldest.
         self.topology.advance(&mut self.env, held.map_or(usize::MAX, |(_, position)| position - 1));
         self.topology.track_stragglers(self.env.now.mono);
         if self.view.is_stale(&self.topology, self.upgrade.level()) {

@@ -1,4 +1,7 @@
 //! The control core's interface for healing and disk space: settings, node reports and status.
+//!
+//! Healing takes a dead member *out* of the placement, and removes it later. Its *policy* is an entry of the membership
+//! log with the delay, and the end of an operator's *hold*, which suspends healing.
 
 use std::collections::BTreeMap;
 

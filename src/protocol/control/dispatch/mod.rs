@@ -6,6 +6,7 @@
 //!
 //! `control.rs` defines the shared terms, such as voter, fenced, mark and confirmed. A *claimant* is a node that waits
 //! to replace the node ID of its name. The *floor* is the oldest feature level at which this build serves.
+//! A *note* is a write to disk that is batched, and that nothing waits for.
 
 mod bootstrap;
 mod changes;
@@ -153,6 +154,7 @@ impl Control {
             ControlInput::Rejected(conn, reason) => self.on_rejected(conn, &reason),
             ControlInput::Message(from, bytes) => self.on_message(from, bytes),
             ControlInput::Synced(from, number) => {
+                // `false` says that this input does not show whether the peer has checked our mark of it.
                 self.recovery.rollback.on_commit(peers, from, number, false);
             }
             // The peer may have failed, and this node may be next. A lost mark could hide a rollback of that peer.
@@ -205,6 +207,7 @@ impl Control {
         self.advance_ring();
         self.detector.update_peers(&mut self.env, &mut self.peers);
         self.compare_clocks();
+        // The next two steps precede the confirmation below, because it depends on the consent and on a resumption.
         self.expire_consent();
         self.resume_after_rollback();
         let Self { env, peers, topology, detector, .. } = self;

@@ -1,4 +1,8 @@
 //! Applies the checks and the operator's consent that govern a replacement's admission.
+//!
+//! The *consent* is the `[recovery]` settings. With it, a cluster that has lost its majority *resumes*: each
+//! rolled-back disk votes as a *stand-in* for its old node ID. A *witness* is a member that knows of this node's last
+//! commits.
 
 use std::collections::BTreeSet;
 
@@ -118,6 +122,7 @@ impl Control {
             return recovery.past.explain(env, peers, &recovery.consent, &self.bootstrap, old);
         };
         let origin = recovery.origin(topology);
+        // The advice to set `recovery.accept_rollback` is useless if that is set already, or if this disk is empty.
         let can_resume = !recovery.consent.rollback && origin != Origin::Empty;
         let lost = self.lost_majority().filter(|_| can_resume).map(|it| it.explain(origin));
         let awaited = self.awaits_recovery().then(|| {

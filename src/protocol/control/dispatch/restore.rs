@@ -146,6 +146,7 @@ impl Control {
             } else if key == PLAN_KEY {
                 self.planner.restore(whole(&value, Plan::decode).ok_or_else(damaged)?);
             } else if ring.read(&key, &value).ok_or_else(damaged)? {
+                // The entry belongs to the ring, and `read` has taken it.
             } else if key.starts_with(MARK_PREFIX) {
                 marks.restore(&key, &value).ok_or_else(damaged)?;
             } else if key.starts_with(PEER_PREFIX) {

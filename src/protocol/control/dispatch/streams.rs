@@ -113,6 +113,8 @@ impl Control {
                 self.discovery.on_dialled_self(env, peers, address);
             }
             (RejectionCode::Itself, None) => {}
+            // The peer may be checking whether this node's predecessor runs, so the claim of its name waits. A check on
+            // another node ID says nothing about that predecessor.
             (RejectionCode::Later, _) if concerns_other_predecessor(topology, &rejection) => {}
             (RejectionCode::Later, _) => self.admissions.defer(env.now.mono),
             (RejectionCode::Stranger, _) => {
@@ -133,7 +135,8 @@ impl Control {
         if let Some(survey) = self.discovery.survey(env)
             && survey.on_dial_failed(address)
         {
-            // The bootstrap may have waited for this.
+            // The bootstrap may have waited for this seed. A failed dial is routine, so only a change makes it
+            // reconcile.
             peers.mark_addresses_changed();
         }
     }
@@ -174,6 +177,7 @@ impl Control {
                 self.recovery.rollback.on_commit(peers, from, CommitNumber(0), true);
             }
             ControlMessage::Challenge(by) => self.on_challenge(from, said.boot, by),
+            // This value answers no challenge. It asks for this node's feature levels.
             ControlMessage::Alive(PROBE) => self.upgrade.announce(env, peers, from),
             ControlMessage::Alive(by) => self.on_alive(from, by, said.wall, None),
             ControlMessage::ClusterTime(by, time) => self.on_alive(from, by, said.wall, Some(time)),

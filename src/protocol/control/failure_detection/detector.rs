@@ -131,6 +131,7 @@ impl FailureDetector {
             && let Some(Sighting { who, incarnation, state: MemberState::Suspect }) =
                 self.find(from)
         {
+            // In SWIM, only a higher incarnation overrides a suspicion.
             self.swim.tell(who, incarnation.saturating_add(1), MemberState::Alive);
             peers.mark_liveness_changed();
         }

@@ -209,6 +209,7 @@ impl Swim {
             return;
         }
         let update = Member::new(who, incarnation, state);
+        // `true` makes foca gossip the update to the other members.
         let result = self.foca.apply_many(std::iter::once(update), true, &mut self.runtime);
         self.refused += u64::from(result.is_err());
     }

@@ -34,6 +34,7 @@ impl Poll {
                 silent_ms: Some(facts.silent_ms),
             };
         }
+        // An objection is polled without a pause, because the delay stands still until a report withdraws it.
         let next = |last: u64| last.saturating_add(facts.policy.after_ms / POLLS_PER_DELAY);
         self.objection.is_some() || self.silent_ms.is_none_or(|last| facts.silent_ms >= next(last))
     }
@@ -46,6 +47,7 @@ pub(super) struct Delays(SmallMap<NodeName, Delay>);
 struct Delay {
     silent_ms: u64,
     counted_ms: u64,
+    /// Whether the delay was running at the last tick.
     was_running: bool,
 }
 

@@ -29,8 +29,9 @@ pub struct Facts<'a> {
     /// The live placement versions, oldest first, and the one that is read.
     pub live: &'a [Arc<Placement>],
     pub reads: &'a Arc<Placement>,
-    /// The member that has been silent for longest, and how much of that counts toward the delay.
+    /// The member that has been silent for longest.
     pub dead: &'a NodeName,
+    /// Its silence. For `judge`, the caller passes only the part that counts toward the delay.
     pub silent_ms: u64,
     pub is_out: bool,
     /// The other members of the live versions that are unreachable, or removed but not yet replaced.
@@ -81,6 +82,7 @@ pub enum Guard {
     UnknownSpace(NodeName),
 }
 
+/// Checks the local guards and the delay first. The reports are read only once the delay is over.
 pub fn judge(facts: &Facts<'_>) -> HealingVerdict {
     let verdict = judge_locally(facts).and_then(|verdict| match (verdict, &facts.reports) {
         (HealingVerdict::NeedsReports, Some(reports)) => judge_reports(facts, reports),
@@ -203,6 +205,7 @@ pub fn check_ring(live: &[Arc<Placement>], dead: &NodeName, baseline: usize) -> 
     if remaining().count() * 4 < baseline * 3 {
         return Err(Guard::Shrunk(baseline));
     }
+    // Dropping the member takes one more version, unless the newest one already omits it.
     if live.len() == LIVE_MAX && newest.member(dead).is_some() {
         return Err(Guard::RingChange);
     }

@@ -91,7 +91,10 @@ impl Healer {
             return None;
         };
         let policy = cluster.absences.policy().unwrap_or_default();
+        // This only decides whether to warn. It uses the whole silence, so that a guard which pauses the delay is
+        // logged.
         let is_due = policy.after_ms > 0 && silent_ms >= policy.after_ms;
+        // A removed member counts as down until the ring has dropped it, because its copies are not restored before.
         let unreplaced = cluster.removed.iter().filter(|name| cx.topology.is_in_ring(name));
         let reports = cx.reports.since(cx.env, Mono::default()).map(|reports| {
             cluster.ids.iter().filter_map(|(name, id)| Some((name, reports.get(id)?))).collect()
@@ -109,6 +112,8 @@ impl Healer {
             reports,
             defects: cx.env.defects,
         };
+        // The order matters: the poll updates the objection, which decides whether this interval counts toward the
+        // delay. Only the coordinator polls, and only for an exposed member. Any other objection is stale.
         let is_exposed = is_exposed(&facts);
         if !is_exposed || !is_coordinator {
             self.poll = Poll::default();
@@ -116,15 +121,18 @@ impl Healer {
         let polls = is_exposed && is_coordinator && self.poll.update(&facts);
         let is_counted = is_exposed && self.poll.objection.is_none();
         let counted_ms = self.delays.advance(&silent, is_counted.then_some(dead));
+        // The poll above is paced by the whole silence, but `judge` must see only the counted part. Otherwise the time
+        // under a guard would use up the delay, and the member would be taken out as soon as that guard ended.
         if !cx.env.defects.has(SeededDefect::DelayRunsWhileBlocked) {
             facts.silent_ms = counted_ms;
         }
         if !is_coordinator {
             return None;
         }
+        // `judge` reads no reports before the delay is over, so it would hide an objection behind a wait.
         let verdict =
             self.poll.objection.clone().map_or_else(|| judge(&facts), HealingVerdict::Blocked);
-        // A guard that needs no reports, such as a hold, may block for days.
+        // Reports are requested only while they matter, because a guard that needs none, such as a hold, may last days.
         if polls || needs_reports(&facts) {
             cx.reports.want(cx.env.now.mono);
         }

@@ -13,6 +13,10 @@
 //! A *guard* is a condition that blocks healing. The *policy* in the membership log has the delay, and the end of an
 //! operator's *hold*, which suspends healing. A member that is *out* keeps its node ID, but new placement versions omit
 //! it. A *fenced* node ID is refused for good.
+//!
+//! The *survivors* are the other ring members. A silent member is *exposed* while healing is on and no guard that needs
+//! no report protects it. An *objection* is a guard that the survivors' reports raise, as when one of them still hears
+//! the member. The coordinator *polls* them for objections while the delay runs.
 
 mod delay;
 pub mod guards;

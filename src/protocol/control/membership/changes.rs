@@ -44,6 +44,7 @@ impl ChangeContext<'_> {
         let is_gone =
             |name: &&NodeName| cluster.removed.contains(*name) || cluster.absences.is_out(name);
         let gone: Vec<_> = names.filter(is_gone).cloned().collect();
+        // With no room for another version, the removal waits for a retirement, but still keeps its precedence.
         if gone.is_empty() || self.topology.live().len() == LIVE_MAX {
             return !gone.is_empty();
         }

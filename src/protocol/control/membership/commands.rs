@@ -57,6 +57,7 @@ impl Commands {
         }
         self.running = Some((id, task, cx.env.now.mono));
         self.advance(cx);
+        // This follows `advance`, which has proposed the removal. A forced removal may overcome an earlier veto.
         if removes && cx.admissions.has_proposals() {
             cx.admissions.retry_vetoed(cx.env);
         }
@@ -139,6 +140,7 @@ fn validate_change(
     let is_leaving = |member: &Member| {
         newest.member(&member.name).is_none() && cx.topology.is_in_ring(&member.name)
     };
+    // Unlike an automatic join, an operator's change need leave no spare version.
     let is_allowed = cx.situation().is_some_and(|it| cx.allows(&it, &change, 0));
     if !is_allowed || change.joins.iter().any(is_leaving) {
         let waits = describe_stragglers(cx.peers, cx.topology);

@@ -57,6 +57,7 @@ impl Joins {
         if !situation.may_allow_change(SPARE_VERSIONS) {
             return self.wait_for_change(&change(&candidates));
         }
+        // All candidates wait for a missing report, up to `REPORT_MICROS`, so that they join in one version.
         let is_recent = settled.is_some_and(|since| cx.env.is_within(since, REPORT_MICROS));
         if is_recent
             && cx.reports.has_collector()
@@ -64,6 +65,8 @@ impl Joins {
         {
             return;
         }
+        // A node may hold back its own join. A decommissioned name returns only if its node reports that it needs no
+        // command, which it does not on the decommissioned directory.
         candidates.retain(|it| {
             let name = &it.member.name;
             let was_decommissioned = cluster.removed.contains(name) && !cluster.expects(name);

@@ -3,6 +3,9 @@
 //! The *membership log* gives each name its node ID, in entries called *admissions*. Those IDs are the *voters*,
 //! whether or not a placement version has their names. During a ring change, several versions are *live*. Healing takes
 //! a dead member *out* of new versions before it removes that member.
+//!
+//! *Rivals* are concurrent versions with the same parent. A node's *report* describes its disk and its peers, and is
+//! collected only on demand.
 
 pub(super) mod changes;
 pub(super) mod commands;

@@ -8,6 +8,9 @@
 //! that it dialled. Otherwise one node from another cluster, or anyone who can reach the port, could stop
 //! every node. A member without a majority also believes one peer whose log has fenced it, because the
 //! cluster may have changed so much that it knows no other.
+//!
+//! A duplicate ID is the exception. A process that is unconfirmed, or that looks like a moved copy, stops at the first
+//! such rejection.
 
 use std::net::SocketAddr;
 
@@ -130,7 +133,7 @@ pub(crate) struct Rejecter {
     /// This node has moved, and the source is a live member that has never accepted it. A copy can
     /// be confirmed behind a partition, after which no majority rejects it; this makes it yield.
     suggests_copy: bool,
-    /// This node reaches a majority of members that have not fenced it.
+    /// The source is outvoted: this node and the reachable members that have not fenced it are a majority.
     is_outvoted: bool,
 }
 
@@ -389,6 +392,7 @@ impl Fencing {
         let recent = self.rejections.values().filter(|it| env.is_within(it.last, REJECTION_MICROS));
         let counts: Vec<Option<usize>> = recent.map(|it| it.members).collect();
         let Some(known) = topology.cluster().map(|cluster| cluster.ids.len()) else {
+            // A node that knows no cluster has no members to count, so one rejection is enough.
             return !counts.is_empty();
         };
         let members = counts.iter().map(|count| count.unwrap_or(known)).max().unwrap_or(known);
@@ -397,6 +401,8 @@ impl Fencing {
         counts.len() >= majority(members).max(if is_fenced { 1 } else { 2 })
     }
 
+    /// Exits after a decommission. Otherwise stores the removal and restarts, and the next start quarantines the
+    /// engine.
     fn quarantine(&mut self, env: &mut Env, why: String) {
         let Identity { name, id, .. } = &env.identity;
         if self.leaving == Some(AfterLeaving::Exit) {

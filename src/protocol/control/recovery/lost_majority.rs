@@ -49,6 +49,8 @@ pub(crate) struct LostMajority {
 
 impl LostMajority {
     pub(crate) fn find(env: &Env, peers: &Peers, cluster: &Cluster, marks: &Marks) -> Option<Self> {
+        // A name is claimed if it runs under another node ID while its old one is silent. A member that is merely down
+        // is not claimed, so an outage never counts as a lost majority.
         let is_claimed = |name: &NodeName, old: NodeId| {
             let is_own = *name == env.identity.name && old != env.identity.id;
             let mut others = peers.named(name).filter(|(id, _)| !cluster.fenced.contains_key(id));

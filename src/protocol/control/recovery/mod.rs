@@ -4,6 +4,10 @@
 //! That ID is then *fenced*: all members refuse it for good. A process is *confirmed* once its peers have found no
 //! rollback. A *boot* is a random number that identifies one process, and the *generation* counts a directory's starts.
 //! A *quarantined* engine stays on disk, but is not used.
+//!
+//! A *voter* is the current node ID of a name, and a *guest* is a node whose name has none. A *mark* is the highest
+//! commit that a peer has heard of from a node. A *lost-partition marker* keeps this node's copy of a partition from
+//! counting toward reads until it is rebuilt.
 
 pub(super) mod consent;
 pub(super) mod fencing;

@@ -5,7 +5,11 @@
 //! past refuses `coterie init`. It joins only a cluster that a peer knows, and only that of its
 //! quarantined engine.
 //!
-//! If too few intact members are left for that, `recovery.accept_rollback` ends the wait:
+//! A directory has a *past* if it has belonged to a cluster, or has lost writes. The flag `Replacement::has_past` is
+//! narrower: it says that the engine now in use still holds the data of an earlier node ID. A *fingerprint* is a hash
+//! of the initial members' node IDs, which identifies a cluster.
+//!
+//! If too few intact members are left to admit the node, `recovery.accept_rollback` ends the wait:
 //!
 //! 1. At startup, the driver asks [`needs_recovery`], and recovers what is readable.
 //! 2. [`recovered_entries`] make the directory a rolled-back copy of its former disk.
@@ -171,11 +175,13 @@ pub fn own_fingerprint(entries: &Entries) -> Option<u128> {
     Some(cluster.fingerprint)
 }
 
-/// Whether a directory with a past waits for a cluster or for its admission, without the data that
-/// it had.
+/// Whether a directory waits for a cluster or for its admission, without the data that it had. The caller must check
+/// that the directory has a past, because a new one looks the same here.
 pub fn needs_recovery(entries: &Entries, name: &NodeName, id: NodeId) -> bool {
+    // An engine that knows no cluster may still have data. The driver checks that before it recovers anything.
     let Some(cluster) = StoredCluster::read(entries, None) else { return true };
     let is_waiting = cluster.ids.get(name).is_some_and(|member| *member != id);
+    // With `has_past`, the engine in use is a rolled-back copy or has been recovered already, so it has its data.
     is_waiting && stored_replacement(entries).is_some_and(|it| !it.has_past)
 }
 
@@ -192,6 +198,7 @@ pub struct Recovered<'a> {
     pub name: &'a NodeName,
     /// The node ID that it has waited under.
     pub waiting: NodeId,
+    /// Its new node ID.
     pub id: NodeId,
     /// Applies if it knows no cluster.
     pub partitions: u16,
@@ -201,13 +208,16 @@ pub struct Recovered<'a> {
 /// The control entries and lost-partition markers of a recovered directory. `old` are the entries of
 /// the quarantined engine, if they are usable, and `current` those that the node has stored since.
 pub fn recovered_entries(old: &Entries, current: &Entries, node: &Recovered) -> Vec<Change> {
-    // The old entries also have the node's vote, and what it remembers of its peers' commits.
+    // The old entries are preferred, because only they have the old disk's vote and its marks of the peers' commits.
     let source = if knows_cluster(old) { old } else { current };
     let mut kept = source.to_vec();
     // `forget` stores another ID. The consent must not count as expired, because the recovery still needs it.
     kept.retain(|(key, _)| key != NEW_ID_KEY && key != EXPIRED_KEY);
+    // For the predecessor, the current entries are preferred, because their membership log was learned later. The
+    // directory counts as a rolled-back copy only while `before` is the node ID that the cluster has for this name.
     let member = |entries| StoredCluster::read(entries, None)?.ids.get(node.name).copied();
     let before = member(current).or_else(|| member(old)).unwrap_or(node.waiting);
+    // `true` sets `has_past`, because the directory now holds old data. That lets it vote in place of `before`.
     let replacement = forget(&kept, true, before, node.id, node.partitions, node.now);
     let kept = kept.into_iter();
     let kept = kept.map(|(key, value)| Change { space: Space::Meta, key, value: Some(value) });

@@ -5,7 +5,8 @@
 //! rolled-back process cannot overwrite the evidence against it.
 //!
 //! A process is *confirmed* once a majority has attested to its disk, and one of its
-//! [witnesses](super::witnesses) has answered. Only an operator can waive the second condition.
+//! [witnesses](super::witnesses) has answered. Only an operator can waive the second condition. If the majority is
+//! lost, `recovery.accept_rollback` waives both (see `lost_majority`).
 //!
 //! Disks that were rolled back together are each other's witnesses, and look like the survivors of a
 //! power failure. Unless a peer has kept running, a node therefore waits for its other witnesses too.
@@ -139,7 +140,8 @@ impl RollbackDetector {
         from: NodeId,
         mark: CommitMark,
     ) -> bool {
-        // If only the file GENERATION is old, the stored generations say nothing about this start.
+        // This process takes its generation from the file `GENERATION`. If only that file was rolled back, the last
+        // confirmed generation may not be below this one, and then says nothing about this start.
         let earlier = self.marks.last_confirmed().filter(|it| *it < env.identity.generation);
         // A mark of a process that this disk never had does not tell at which start the loss happened. It counts as
         // late if the disk has served without this witness's answer.
@@ -242,6 +244,8 @@ impl RollbackDetector {
         false
     }
 
+    /// Whether the bounded wait for further answers goes on. It began at `since`, when a majority had attested. It
+    /// covers the witnesses unless a peer has kept running, and in a large cluster all members that the disk knew.
     fn awaits_stragglers(&self, env: &Env, peers: &Peers, cluster: &Cluster, since: Mono) -> bool {
         let is_large = cluster.ids.len() > ALL_INFORMED_MAX;
         let is_running =

@@ -181,6 +181,8 @@ impl Planner {
             }
             return self.finish(env);
         }
+        // The ring is stable without this plan's version, so a rival has won. An error ends the plan, but
+        // `NothingChanges` is no failure: the winner has made the same change.
         let result = self.apply(env, topology, plan.left(newest), None);
         let over = result.is_err();
         let given_up =
@@ -195,6 +197,7 @@ impl Planner {
         if over {
             return self.finish(env);
         }
+        // `apply` has replaced the plan, but the operator still knows the change by its first version.
         self.plan.iter_mut().for_each(|plan| plan.told = first_tag);
         let line = format!(
             "placement version {number} conflicted with a concurrent change, which takes \

@@ -174,6 +174,7 @@ pub(crate) fn joins_by_itself(env: &Env, peers: &Peers, topology: &Topology) -> 
     }
     let own = Member { name: me.clone(), zone: env.config.zone.clone(), weight: env.config.weight };
     let is_zone_new = joins_as(env, peers, topology, own).is_err();
+    // If a detected zone is refused, the ring's zones must be corrected first, so no join command would help.
     (!is_zone_new || !env.zones_are_detected)
         .then_some(is_welcome(env, cluster, me) && !is_zone_new && !is_decommissioned(env, cluster))
 }

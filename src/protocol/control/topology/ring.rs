@@ -150,7 +150,8 @@ impl Ring {
             return 0;
         }
         let synced = self.all_reached(self.chain.live(), TrackerKind::Sync, member_ids);
-        // Members that sync a later version may have skipped this one's replicas with full disks, which then lack data.
+        // Reads do not move to a version older than this node's ack. Members that sync the later version may have
+        // skipped those replicas of the older one whose disks are full, so it may lack data.
         let synced = if synced < self.acked() { 0 } else { synced };
         // Reads never fall below this node's sync-ack: the older version may have retired elsewhere, and miss writes.
         let own = self.place_of(self.own.sync_ack).max(self.place_of(self.pledged));
@@ -159,6 +160,8 @@ impl Ring {
 
     /// The new oldest version, if the current one can retire.
     pub(super) fn retires(&self, member_ids: MemberIds<'_>) -> Option<PlacementTag> {
+        // A peer retires a version only after the check below has passed somewhere, so its report needs no trackers
+        // here.
         if let Some(reported) = self.chain.told_oldest() {
             return Some(reported);
         }
@@ -219,6 +222,7 @@ impl Ring {
         let rise = |own: PlacementTag, to: PlacementTag, most: usize| {
             let to = self.chain.place(to).map(|place| place.min(most));
             let place = self.chain.reached(own).max(to);
+            // If neither tag is held, a tracker of a retired version stays as it is, and any other becomes blank.
             let retired = if own.number < oldest { own } else { PlacementTag::default() };
             place.map_or(retired, |place| live[place].tag)
         };

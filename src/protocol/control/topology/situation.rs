@@ -198,6 +198,8 @@ impl Situation {
         forecast(&self.reads, self.newest(), &self.disks).into_iter().map(judge).collect()
     }
 
+    /// Whether the others can take over from these members. Losing a replica of each partition counts as short. If the
+    /// newest version already omits them, the copy has begun, and only a receiver that is low on space can hold it up.
     pub fn room_without(&self, names: &[NodeName]) -> Room {
         match self.without(names) {
             Some(next) if next.replicas < self.newest().replicas => Room::Short,

@@ -78,6 +78,7 @@ impl StoredRing {
                 Arc::new(versions.swap_remove(at))
             }
         };
+        // `swap_remove` has disturbed the order, and the chain takes a version only after its parent.
         versions.cold_sort_by_key(|version| version.tag);
         let mut ring = Ring::new(oldest, name.clone(), id);
         versions.into_iter().for_each(|version| ring.chain.take(Arc::new(version)));
@@ -285,6 +286,7 @@ impl Topology {
     /// removal, but not of its return, would not wait for that member.
     pub(crate) fn log_for_versions(&self) -> Option<Vec<Admission>> {
         let cluster = self.cluster()?;
+        // This also matches a removed member that the ring has not dropped yet. Sending the log needlessly is harmless.
         let has_returned = |it: &Admission| it.removes() && self.is_in_ring(&it.name);
         let is_needed = cluster.admissions.iter().any(has_returned);
         is_needed.then(|| cluster.log_to_push().admissions).flatten()
@@ -453,6 +455,7 @@ fn store_versions(
             continue;
         };
         match chain.judge(&version) {
+            // It is being written already. The copy of the chain still needs it, to accept its successors.
             Ok(_) if ring.incoming.contains(&version.tag) => chain.take(version),
             Ok(Taken::Successor) => {
                 changes.push(put_version(&version));

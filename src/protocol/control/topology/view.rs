@@ -1,6 +1,7 @@
 //! Publishes the workers' [`View`] of the cluster.
 //!
-//! Invariant: workers get no view while this node ID is fenced or is waiting to replace another.
+//! Invariant: no view is built while this node ID is fenced or is waiting to replace another. A view that was published
+//! before still gets new clocks.
 
 use std::sync::Arc;
 

@@ -147,6 +147,8 @@ impl Placement {
         self.successor(base, &Change { leaves: removed, ..Change::default() }, true)
     }
 
+    /// Applies `change` to this version's members, and derives the table from that of `base`. `may_have_fewer` lets the
+    /// replication factor fall below the wanted one, which only a removal may do.
     fn successor(
         &self,
         base: &Self,
@@ -160,7 +162,8 @@ impl Placement {
             return Err(PlanRefused::ReplicasOutside(wanted));
         }
         let replicas = met(wanted, members.len());
-        // A cluster that has fewer members than the N it wants may grow, and change weights.
+        // Too few members for N are an error only if the change sets N, or takes a replica from each partition. A
+        // cluster that is already short of members may still grow, and change weights.
         let has_fewer = replicas < self.replicas && !may_have_fewer;
         if replicas < wanted && (change.replicas.is_some() || has_fewer) {
             return Err(PlanRefused::TooFew { wanted, left: members.len() });

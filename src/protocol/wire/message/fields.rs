@@ -29,6 +29,7 @@ pub(super) fn option<T>(
     if r.bool()? { read(r).map(Some) } else { Ok(None) }
 }
 
+/// `each` is the fewest bytes that an item takes, so that a short input cannot claim a long list.
 pub(super) fn list<T>(
     r: &mut Reader,
     each: usize,

@@ -1,4 +1,7 @@
 //! The encodings of operations on registers, and of the listings of queries.
+//!
+//! Operations and writes share one range of tags, because a write is encoded under its own tag alone. In a transaction,
+//! `GET` marks a step without a write. A `Hold` is the part of a query that asks for a snapshot.
 
 use super::fields::{decode_register_key, list, option};
 use super::scan::decode_direction;

@@ -35,8 +35,7 @@ use crate::model::rounds::{CUT_ENTRIES_MAX, Cut, CutId, Missed};
 pub enum RoundMessage {
     /// Asks which of these records the replica holds durably and finds ripe.
     Survey { number: RoundNumber, cut: Cut },
-    /// The answer, record by record. To an Open, too, if a replica does not hold all of the cut any more: the
-    /// number is spent.
+    /// The answer, record by record. It also refuses an `Open` if the replica no longer holds all of the cut.
     Surveyed { number: RoundNumber, held: Vec<bool> },
     /// Confirm this cut; `closed` is the last round that was closed.
     Open {
@@ -61,8 +60,7 @@ pub enum RoundMessage {
     Over(RoundNumber),
     /// Refuses something from an outdated round, and gives the sender's own state.
     Behind(Reached),
-    /// To whoever drives, from a replica that has opened this round and waits for copies of others to be as new: the
-    /// next round brings them there, if nobody ends this one.
+    /// Asks the driver for a round, because the sender needs data from a replica that is at an older round than this.
     Wanted(RoundNumber),
     /// Which rounds do you know of, of each of these partitions of one lane? I take nothing of them before I am told.
     Where(Vec<Partition>),

@@ -1,5 +1,5 @@
 //! The messages with which two replicas look for their differences among recently changed keys.
-//! A `SyncReply` refuses them.
+//! The *leader* is the replica that asks. A `SyncReply` refuses a request.
 //!
 //! ```text
 //!  leader                                     peer

@@ -28,6 +28,7 @@ pub struct Sessions {
     pub issued: Vec<(u16, Session)>,
     /// The requested lanes that belong to the sender's other workers.
     pub rest: Lanes,
+    /// The sender's cluster time.
     pub time: TimeRange,
 }
 

@@ -2,6 +2,9 @@
 //!
 //! Some messages have several tags, because a release added a field with a new tag. The encoder picks the tag from the
 //! fields, so that a message which does not use the field keeps its older bytes.
+//!
+//! A context has the dots that a write supersedes. Its *heritage* is what the write inherits from those siblings, and
+//! is encoded separately, after a flag that announces it.
 
 use coterie_base::{
     Actor, Boot, Dot, Mono, NodeName, RecordHash, RequestId, RoundNumber, Stamp, Wall,
