@@ -25,6 +25,7 @@ pub(crate) fn message(
         return whole;
     }
     // An empty context would be accepted, as a plain write over the unseen siblings.
+    // A partial one is refused, so the client must read the siblings before it can write with a context.
     let refused = Context { partial: true, seen: Seen::default(), ..context };
     proto::Conflict { siblings: vec![], deleted, context: refused.encode(), omitted: true }
 }

@@ -32,7 +32,7 @@ const CLIENT_TIMEOUTS: [&str; 3] = ["REQUEST_NOT_WHOLE", "SCAN_NOT_READ", "OUT_O
 /// The advice for an oversized request. It must fit a transaction, which cannot be split.
 pub(super) const SEND_LESS: &str = "send fewer or smaller values, or store large values elsewhere";
 
-/// What can be told of a reason alone.
+/// The parts of a status that follow from a failure's reason alone. `name` is the reason in its `ErrorInfo`.
 struct Told {
     name: &'static str,
     /// The code if certainly nothing was written.
@@ -47,6 +47,7 @@ pub(crate) fn failed(failure: &Failure, action: &Action) -> Status {
         Some(why) => (told_of_zones(why), why.to_string()),
         None => (told(failure.reason), failure.reason.to_string()),
     };
+    // `UNAVAILABLE` promises that nothing was written, so a write that may have been applied must not get it.
     let code = match (failure.maybe_applied, told.code) {
         (true, Code::Unavailable) => Code::DeadlineExceeded,
         (_, code) => code,
@@ -171,8 +172,7 @@ pub(super) fn not_serving(because: &str) -> Status {
     status("NOT_SERVING", Code::Unavailable, message, nothing_begun(), Some(Duration::ZERO))
 }
 
-/// The status of a look at what is stored that failed: nothing is known, least of all that
-/// nothing is there.
+/// The status of a failed read of this node's store. It must not be taken to mean that the key is absent.
 pub(super) fn unread(_: ReadFailed) -> Status {
     not_begun("STORE_UNREADABLE", Code::Internal, "this node could not read its store; see its log")
 }

@@ -139,7 +139,8 @@ pub trait Readiness: Clone + Send + Sync + 'static {
     fn not_ready(&self) -> Option<String>;
     /// Whether it refuses data requests because it has no placement yet, or is still reading its disk.
     fn is_loading(&self) -> bool;
-    /// Says that this node or a peer waits for a witness, and how to end that.
+    /// Says that this node or a peer waits for a *witness*, and how to end that. A witness is a member that was
+    /// connected to the node when it stopped, and so can tell whether its disk is an old copy.
     fn wait_for_witness(&self) -> Option<String>;
     /// Why a load balancer should avoid it. A full disk is no reason.
     fn not_serving(&self) -> Option<String>;
@@ -176,7 +177,7 @@ pub trait Administration: ClusterState {
         &self,
         change: PolicyChange,
     ) -> impl Future<Output = Result<(), PolicyFailure>> + Send;
-    /// Gives an operator's consent to every connected node that needs it, or says which did not answer.
+    /// Lets every connected node that waits for a witness serve without one, or says which did not answer.
     fn accept_rollback(&self)
     -> impl Future<Output = Result<Vec<AcceptedRollback>, String>> + Send;
     /// Collects every node's report. With `max_age`, callers of the default request share one.

@@ -205,8 +205,8 @@ impl Fields {
         self.refuse("expires_ms", why)
     }
 
-    /// Says what is wrong with a field. What is said travels in headers, which have little room: it may repeat what the client has
-    /// sent, of any length.
+    /// Records what is wrong with a field, and always returns `None`. The text is shortened, because it travels in
+    /// headers and may quote input of any length.
     pub(super) fn refuse<T>(&mut self, field: &str, mut told: String) -> Option<T> {
         if let Some((end, _)) = told.char_indices().nth(TOLD_CHARS_MAX) {
             told.truncate(end);
@@ -265,7 +265,7 @@ pub(super) fn caller(metadata: &MetadataMap) -> Option<Caller> {
     Some(Caller { context, state: tracestate(metadata) })
 }
 
-/// What several headers say is one list. One that cannot be read says nothing of the trace itself.
+/// Joins all `tracestate` headers into one list. An invalid list is dropped, but the trace context stays valid.
 fn tracestate(metadata: &MetadataMap) -> TraceState {
     let headers = metadata.get_all("tracestate").iter();
     let parts: Vec<&str> = headers.filter_map(|header| header.to_str().ok()).collect();

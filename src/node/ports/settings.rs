@@ -34,7 +34,7 @@ pub struct Settings {
     pub request_timeout: Duration,
     /// Requests under way at a time, over all connections; a large write counts as several.
     pub in_flight_max: usize,
-    /// How long a walk waits for a client that takes nothing.
+    /// How long a scan waits for a client that reads nothing.
     pub scan_patience: Duration,
     /// Connections at a time.
     pub connections_max: usize,

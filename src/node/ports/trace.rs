@@ -138,7 +138,8 @@ impl Traced {
         }
     }
 
-    /// What the request's work is to be told.
+    /// The trace context to pass to the core. A large batch that only this node has sampled gets none, and so has no
+    /// child spans.
     pub(crate) fn context(&self) -> Option<TraceContext> {
         let is_large = self.details.batch_size.is_some_and(|keys| keys > DETAILED_KEYS_MAX);
         match &self.state {

@@ -127,6 +127,7 @@ impl Received {
             return Err(error::too_large(limits.bytes_max));
         }
         let rest = announced.saturating_sub(self.bytes);
+        // `Need::Lasting` has the lower ceiling, so a large new upload is refused before one that is in progress.
         let need = if begins && rest > MEDIUM_BYTES { Need::Lasting } else { Need::Urgent };
         if is_charged && (rest <= SMALL_BYTES || rest <= limits.pool.room(need)) {
             return Ok(());

@@ -209,6 +209,7 @@ impl<B: NodeApi> Dispatch<B> {
 
     async fn route(&self, method: Method, head: Parts, request: Received) -> Response<Body> {
         if method.handler != Handler::Tonic && !head.headers.contains_key(&gzip::ENCODING) {
+            // A request that is not exactly one decodable message falls through to tonic, which reports any error.
             let message = request.only_message();
             macro_rules! unary_methods {
                 ($($handler:ident => $service:ident.$function:ident,)+) => {
@@ -260,6 +261,7 @@ impl<B: NodeApi> Dispatch<B> {
         self.call_service(head, body, true)
     }
 
+    /// Calls a service through tonic. `goes_on` says that the response is a stream, whose messages are each charged.
     fn call_service(&self, head: Parts, body: Body, goes_on: bool) -> Pending {
         let answer = self.routes.clone().call(Request::from_parts(head, body));
         Box::pin(async move {

@@ -78,6 +78,7 @@ impl SmallCalls {
             calls.task.register(task.waker());
             traffic.task.register(task.waker());
             for _ in (0..ROUNDS_MAX).take_while(|_| coop::has_budget_remaining()) {
+                // Each side has its own relay, so that only the side that was woken is polled.
                 let (has_calls, has_traffic) = (calls.take_wake_up(), traffic.take_wake_up());
                 if has_calls {
                     self.poll_calls(&mut Context::from_waker(&for_calls));

@@ -1,4 +1,4 @@
-//! Which hosts wait for an absent master, instead of being redirected.
+//! Which client hosts wait for an absent master, instead of being redirected. A host is known by its IP address.
 //!
 //! node-redis 4 and 5 forget the sharded channels of a node that a refreshed map lacks. They refresh only
 //! after MOVED. So each master announces the hosts of such subscribers, and while it restarts, no node

@@ -59,6 +59,8 @@ impl Census {
 
     /// Counts again if the ration allows it. A count that outlasts the wait continues.
     pub(super) async fn refresh(&self, backend: &impl DataPath, timeout: Duration, is_named: bool) {
+        // `is_named` says that INFO has asked for the keyspace section explicitly. A count that takes one second moves
+        // `due` on by `TIME_DIVISOR` seconds, so `advance` is `BURST` of counting time on that scale.
         let (wait, advance) =
             if is_named { (BURST, BURST * TIME_DIVISOR) } else { (BRIEF_WAIT, Duration::ZERO) };
         let refresh = async {
@@ -79,6 +81,7 @@ impl Census {
             };
             // The handle is stored before the next count can store its own.
             lock(&self.task).replace(AbortOnDropHandle::new(tokio::spawn(counting.boxed())));
+            // The task holds this lock until its count has ended.
             drop(self.due.lock().await);
         };
         let _ = tokio::time::timeout(wait, refresh).await;
@@ -126,6 +129,7 @@ async fn count(
         }
     }
     let is_wanted = |at: &u16| wanted.as_ref().is_none_or(|it| it[usize::from(*at)]);
+    // A count that has stopped early is scaled from the partitions that it has read to all wanted ones.
     let [read, all] = [pager.position().partition.0.min(partitions), partitions]
         .map(|end| (0..end).filter(is_wanted).count().max(1) as u64);
     for number in databases.values_mut().flat_map(|it| [&mut it.keys, &mut it.expiring]) {

@@ -125,6 +125,8 @@ impl<B: NodeApi> Connection<'_, B> {
                 continue;
             }
             let Some(reads) = self.prepare_read(is_blocked) else { continue };
+            // No command can run now, so the connection waits. The pool closes slow clients by their `Arriving` bytes,
+            // so input that waits for the node's memory counts as `Running` instead.
             let wanted = self.room.for_input.max(self.room.for_message);
             self.settle(if self.room.for_input > 0 {
                 ChargeStage::Running
@@ -140,6 +142,7 @@ impl<B: NodeApi> Connection<'_, B> {
                 session.rest_if_idle();
             }
             let upload_waits_since = room.begin_wait(wanted, input.announced_bytes());
+            // Unread replies are a reason to disconnect only if they block commands, or the input has ended.
             let can_stall = writes && (is_blocked || !is_open);
             tokio::select! {
                 biased;
@@ -188,6 +191,7 @@ impl<B: NodeApi> Connection<'_, B> {
         input.has_ended |= session.is_closing();
         while !input.has_ended {
             let next = session.next_push_bytes().filter(|_| output.held_bytes() < BATCH_BYTES);
+            // It asks for room for a whole batch of messages, and otherwise for only the next one.
             let mut sizes = next.into_iter().flat_map(|next| [next.max(BATCH_BYTES), next]);
             let bytes = sizes.find(|it| room.is_granted(*it) || output.try_reserve(*it));
             if !output.append(|out| session.take_pushes(out, bytes.unwrap_or(0))) {
@@ -208,6 +212,8 @@ impl<B: NodeApi> Connection<'_, B> {
     fn top_up(&mut self, stop: &CancellationToken) -> bool {
         let held = self.held_bytes();
         let bytes = held.clamp(READ_BYTES, KEPT_BYTES_MAX);
+        // A connection with little input needs no room. Any other reads on only if the pool has plenty, because this
+        // read merely makes a round fuller.
         self.input.may_have_more
             && !self.input.has_ended
             && !self.input.has_postponed()
@@ -221,10 +227,12 @@ impl<B: NodeApi> Connection<'_, B> {
     /// nothing has arrived, so that a slow client holds only what it has sent.
     fn prepare_read(&mut self, is_blocked: bool) -> Option<bool> {
         let Self { session, input, room, .. } = self;
+        // A blocked connection normally keeps buffering requests, but not for a client that has not authenticated.
         if input.has_ended || input.has_postponed() || is_blocked && !session.is_known() {
             return Some(false);
         }
         let size = input.announced_bytes().max(input.held_bytes() + session.held_bytes());
+        // Neither case needs room. A small request is exempt, and a refused large one is not kept.
         if !is_blocked && (size <= SMALL_REQUEST_BYTES || room.is_refused) {
             return Some(true);
         }

@@ -63,6 +63,8 @@ impl Exclusive {
         watch: &mut Watch,
         router: Option<&mut Router<'_>>,
     ) -> Result<Reply, Failure> {
+        // In cluster mode, a client sends a scan or a flush to every master, and each covers its *shard*, the slots
+        // that it owns. The results add up only if all use one slot map, so that is checked before and after.
         let covers_keyspace = matches!(self.command.access, Access::Scan | Access::Erase);
         let (Some(routes), Some(router), true) = (&node.routes, router, covers_keyspace) else {
             return self.run_within(node, client, watch, None).await;
@@ -156,6 +158,7 @@ impl<B: NodeApi> Requests<'_, B> {
             }
         };
         match self.node.run(request, self.command, self.client).await {
+            // Nothing was changed, so the caller can still move the value in several steps.
             Err(failure) if failure.cause == Cause::TooLarge => None,
             result => Some(result.and_then(reply_of)),
         }
@@ -173,6 +176,7 @@ impl<B: NodeApi> Requests<'_, B> {
             }
             let swap = [Block::Dump, Block::Restore(copy.clone())];
             let (copy_version, replaced) = self.program(to, &swap).await?;
+            // If the destination already held the same value, the copy has changed nothing, and needs no undo.
             let has_changed = replaced.as_ref() != Some(&copy);
             if !has_changed && attempt == 0 {
                 // The same RENAME of another client may be ahead. It can no longer undo its copy,
@@ -209,6 +213,8 @@ impl<B: NodeApi> Requests<'_, B> {
     ) -> Result<(), Failure> {
         let write = match replaced.map(program::undump).transpose().map_err(|_| unreadable())? {
             Some(Value { kind, bytes, expiry, margin_ms }) => {
+                // A write takes a TTL, not a time. The dumped expiry includes a margin that proposers have added for
+                // clock skew, which is not part of the TTL.
                 let start = self.node.backend.cluster_time().0 + u64::from(margin_ms);
                 let ttl_ms = expiry.map(|expiry| expiry.0.saturating_sub(start).max(1));
                 Write::Set { kind, value: bytes, ttl_ms, keep_ttl: false }

@@ -68,7 +68,8 @@ struct Subscriber {
     behind_bytes: usize,
     /// Whether the slots of its sharded channels may have moved.
     has_new_routing: bool,
-    /// Its host, if its sharded channels stay on this node.
+    /// A hash of the client's IP address, if its library would lose sharded channels that move. They then stay on this
+    /// node even if their slots leave.
     pinned_host: Option<u32>,
     wake: Arc<Notify>,
 }
@@ -294,6 +295,7 @@ impl Registry {
             subscriber.queue.pop_front_if(|it| delivery_bytes(&it.1) <= bytes)
         {
             let size = message[0].len() + message[1].len();
+            // The text is counted once for all subscribers, so only the last one to take it frees it.
             let freed = if Arc::strong_count(&message) == 1 { size } else { 0 };
             self.queued_bytes -= DELIVERY_BYTES + freed;
             subscriber.behind_bytes -= DELIVERY_BYTES + size;
@@ -335,6 +337,7 @@ fn delivery_bytes([channel, payload]: &Message) -> usize {
 
 /// The memory of a subscription, if its name is compiled as a pattern.
 fn cost(name: &Bytes) -> usize {
+    // A compiled token takes 16 bytes, and a character class has a table of 256 more.
     let token = |byte: &u8| if matches!(byte, b'?' | b'[') { 272 } else { 16 };
     SUBSCRIPTION_BYTES + name.iter().map(token).sum::<usize>()
 }

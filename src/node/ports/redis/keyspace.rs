@@ -1,4 +1,4 @@
-//! SCAN, KEYS and DBSIZE. They merge a majority's records. KEYS shows each hash tag as a backup does.
+//! SCAN, KEYS and DBSIZE. They merge a majority's records. Only KEYS shows the keys of each hash tag at one instant.
 //!
 //! They and the flushes leave out the items of register groups, which belong to other applications. Otherwise a
 //! cache that clears itself, or deletes what it has listed, would erase those. A pattern can still ask for one group.
@@ -64,7 +64,7 @@ pub(super) struct Walk<'a, B> {
     node: &'a Node<B>,
     pages: Instants<B>,
     partitions: u16,
-    /// Whether the prefix starts with `GROUP{GROUP}`.
+    /// Whether the prefix starts with `GROUP{GROUP}`, as a register group's items do. Only then are items listed.
     names_group: bool,
     counted: Instant,
     /// The memory of the keys that its caller keeps.
@@ -154,6 +154,8 @@ pub(super) async fn scan<B: NodeApi>(
                 end = at;
             }
         }
+        // Pages come in key order, but cursors in hash order. A call must therefore read every partition that it has
+        // begun to its end, and can only stop requesting further ones.
         if keys.len() >= count || began.elapsed() > time {
             walk.pages.pager.wind_down();
         }

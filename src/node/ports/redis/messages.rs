@@ -1,5 +1,7 @@
 //! Keeps a connection's messages in the order of its commands, and a key's in the order of its commits.
 //!
+//! The first row that fits decides. A *run* is a series of commands that may overtake each other (see `order`).
+//!
 //! | The request | Its publisher |
 //! |---|---|
 //! | fills a place | this node, while the place blocks the key |

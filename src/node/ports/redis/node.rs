@@ -188,7 +188,8 @@ impl<B: NodeApi> Node<B> {
         results.pop().unwrap_or_else(|| Err(unreadable()))
     }
 
-    /// Runs up to `in_flight_max` requests together, and returns their results in order.
+    /// Runs up to `in_flight_max` requests together, and returns their results in order. `admission` has the permits
+    /// from `enter` if the caller already holds them. Otherwise this waits for them.
     pub(super) async fn run_all<'a>(
         &'a self,
         requests: Vec<(Request, &'static Command)>,
@@ -273,8 +274,9 @@ impl<B: NodeApi> Node<B> {
 
     /// Waits until so many requests may start, but no longer than the request timeout.
     ///
-    /// Wide rounds keep their places while they wait for memory. They must not hold up small commands, or the
-    /// command whose memory they wait for.
+    /// A *wide* round has several requests, and keeps its permits while it waits for memory. It must not hold up small
+    /// commands, or the *lead*, the request that the pool serves first and whose memory the others wait for. Those two
+    /// therefore have their own semaphore.
     pub(super) async fn enter(&self, requests: usize) -> Option<SemaphorePermit<'_>> {
         let is_wide = requests > 1 && !tab::is_lead();
         let lane = if is_wide { &self.wide_rounds } else { &self.lone_requests };

@@ -1,4 +1,4 @@
-//! Decides which commands of a pipeline may share a round without reservations.
+//! Decides which commands of a pipeline may share a round without *reservations*, which are claims of places.
 //!
 //! By default, such a round has one command or transaction, or consecutive commands on one key.
 //!

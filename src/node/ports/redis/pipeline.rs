@@ -159,6 +159,7 @@ impl Pipeline {
     pub(super) fn next_round(&self, assigned_end: Option<usize>) -> Round {
         // Replies that wait for an earlier one must not pile up.
         let waiting_bytes: usize = self.queue.iter().skip(1).map(|it| it.reply_bytes).sum();
+        // A round with new places is not narrowed, because they block their keys until they are filled.
         let is_ahead = waiting_bytes > ROUND_BYTES && assigned_end.is_none();
         let mut builder = RoundBuilder::new(if is_ahead { 1 } else { self.width.get() });
         let end = assigned_end.or_else(|| self.reserved.end(&self.queue));
@@ -207,6 +208,9 @@ impl Pipeline {
             self.end_request(request, returned);
             self.reserved.on_result(request, has_failed, &self.queue);
         }
+        // The order matters. Results that must be repeated are discarded before `advance` can finish their commands.
+        // `advance` collects each finished command's messages, which `on_commit` then ends or marks. Only after that is
+        // it known which places no task needs.
         self.reserved.repeat_lost(&mut self.queue);
         self.advance(cut_off.as_ref());
         for (request, commit) in commits {
@@ -248,6 +252,7 @@ impl Pipeline {
             Returned::Failed(Failure { error, cause: Cause::WrongType }) => {
                 self.end_plain(request, &Reply::Error(error));
             }
+            // The request has not started. It is sent again, and its size narrows the next round.
             Returned::Failed(Failure { cause: Cause::Oversized(_), .. }) => {}
             Returned::Failed(failure) if failure.cause == Cause::TooLarge => {
                 self.split(request, &failure);
@@ -271,6 +276,7 @@ impl Pipeline {
         };
         let count = results.len();
         for (index, (id, result)) in request.tasks.iter().zip(results).enumerate() {
+            // `NeedsOrder` means that a script has published out of order, and was undone. No later task has run.
             if result.as_ref().is_err_and(|error| error.kind == ErrorKind::NeedsOrder) {
                 return self.take_out_of_runs(id.command);
             } else if result.as_ref().is_err_and(|error| error.kind == ErrorKind::Stopped) {
@@ -290,6 +296,7 @@ impl Pipeline {
 
     fn fail(&mut self, request: &Request, failure: &Failure) {
         // A full disk has refused the whole request, but still serves reads and deletes.
+        // Those get no result, and run again. If no task needs space, all fail, or the request would repeat forever.
         let spares = failure.cause == Cause::DiskFull
             && request.tasks.iter().any(|id| id.of(&self.queue).needs_space);
         for id in &request.tasks {
@@ -315,7 +322,8 @@ impl Pipeline {
         }
     }
 
-    /// The script of this command has turned out to publish, so its calls must run in order.
+    /// The script of this command has turned out to publish, so its calls must leave their *runs*, the series of
+    /// commands that `Order` lets overtake each other.
     fn take_out_of_runs(&mut self, command: usize) {
         if self.order.note_publisher(&self.queue[command].plan) {
             self.order.end_run();

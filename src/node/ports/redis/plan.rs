@@ -30,7 +30,7 @@ pub(super) struct Plan {
     pub(super) protocol: Protocol,
     /// The prefixes of the channels to which its scripts may publish. `None` without a script.
     pub(super) channels: Option<Vec<Bytes>>,
-    /// The keys of an atomic command or transaction. Scripts without a key join their task, so that all
+    /// Its *home*: the keys of an atomic command or transaction. Scripts without a key join their task, so that all
     /// fail together. Without such keys, each key has its own task.
     pub(super) home: Target,
     /// Whether it may run key by key, if its values turn out too large for a transaction.
@@ -58,9 +58,11 @@ pub(super) struct Task {
     pub(super) command: &'static Command,
     pub(super) size: usize,
     pub(super) writes: bool,
+    /// Whether a full disk refuses it. Reads and deletes need no space.
     pub(super) needs_space: bool,
     /// Whether no later task may share its request.
     pub(super) runs_alone: bool,
+    /// `None` until it has run. `Ok(None)` means that a watched key has changed, so its commands did not run.
     pub(super) result: Option<Result<Replies, Failure>>,
 }
 
@@ -225,6 +227,7 @@ impl Plan {
             _ => None,
         });
         let mut of_scripts: Vec<_> = of_scripts.collect();
+        // A PUBLISH is sent only if every task has succeeded. A script's messages depend only on the script's own task.
         let has_committed = of_scripts.iter().all(Option::is_some);
         let shapes = match &self.shape {
             Shape::Transaction(shapes) => shapes.as_slice(),

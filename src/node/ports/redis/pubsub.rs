@@ -36,9 +36,11 @@ pub(super) struct Subscriptions<'a, B> {
     node: &'a Node<B>,
     /// Its ID in the hub and its signal, while it has subscriptions.
     joined: Option<(u64, Arc<Notify>)>,
+    /// From its last subscription command. It is renewed before messages are written, so a revocation applies to them.
     grant: Grant,
     is_listening: bool,
-    /// Its host, if its sharded channels stay on this node, which gets their messages too.
+    /// A hash of the client's IP address, if its library would lose sharded channels that move. They then stay on this
+    /// node, which gets their messages too.
     pinned_host: Option<u32>,
 }
 
@@ -48,6 +50,7 @@ pub(super) fn start<B: NodeApi>(node: &Arc<Node<B>>, stop: &CancellationToken) {
     let node = node.clone();
     let watch = async move {
         loop {
+            // Without subscribers there is nobody to disconnect, so the check sleeps until one arrives.
             if node.hub.counts().2 == 0 {
                 node.hub.subscribed.notified().await;
             }
@@ -356,6 +359,7 @@ fn serve<B>(node: &Node<B>, verb: Verb, args: &[Bytes]) -> Counts {
                 counts.retain(|it| glob.matches(&it.0));
             }
             if counts.iter().map(|it| it.0.len()).sum::<usize>() > LIST_BYTES_MAX {
+                // A count of zero tells `list` that there are too many names.
                 counts = vec![(Bytes::new(), 0)];
             }
         }

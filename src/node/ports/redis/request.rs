@@ -95,6 +95,8 @@ impl<'a> RoundBuilder<'a> {
             });
         }
         let request = &mut self.round[index];
+        // A full request leaves this task and its key's later ones for the next round. One with a place has no limit,
+        // because the place serves only one request.
         if request.size < REQUEST_BYTES || place.is_some() {
             request.tasks.push(id);
             request.size += if task.runs_alone { REQUEST_BYTES } else { task.size };

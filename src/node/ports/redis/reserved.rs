@@ -25,11 +25,13 @@ pub(super) struct Reserved {
     places: FxHashMap<RegisterKey, Place>,
     /// Those that the proposers may still hold, and that no task needs.
     spare: Vec<Place>,
+    /// Whether a request of this round has not run because its proposer had dropped the place.
     has_lost: bool,
 }
 
 impl Reserved {
-    /// With `has_runs`, commands that are all in one run claim nothing.
+    /// The commands for which to claim places. There are none while earlier places are unfilled. With `has_runs`, there
+    /// are also none if all commands are in one run, which `Order` lets share a round without places.
     pub(super) fn select(
         &mut self,
         queue: &Queue,
@@ -56,6 +58,8 @@ impl Reserved {
     ) -> Option<usize> {
         let Assignment { places, unused } = self.window.assign(candidates, answers, plain_end);
         self.spare.extend(unused);
+        // The commands of the *prefix* run in places. The round can end with further ones that have none. The width
+        // only sets each step's `keys_max`, which is not used here.
         let (mut prefix, mut end) = (0, None);
         for (step, place) in steps(queue, 0).zip(places) {
             end = Some(step.command + 1);
@@ -162,6 +166,7 @@ fn steps(queue: &Queue, width: usize) -> impl Iterator<Item = Step<'_>> {
     })
 }
 
+/// Whether a task has lost its place, or may have written and so must not be repeated. `None` if it did neither.
 fn fate(task: &Task) -> Option<Fate> {
     match task.result.as_ref()? {
         Err(failure) if failure.cause == Cause::PlaceLost => Some(Fate::Lost),

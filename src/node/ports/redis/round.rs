@@ -1,4 +1,5 @@
-//! Runs the next round of a pipeline on the node.
+//! Runs the next round of a pipeline on the node: claim places if that widens the round, send the requests, publish
+//! their messages, and then release the *spare* places, which no further request will fill.
 
 use std::sync::Arc;
 
@@ -46,6 +47,7 @@ async fn reserve<'a, B: NodeApi>(
     let Some(admission) = node.enter(requests).await else { return (None, None) };
     let end = pipeline.assign(&candidates, &node.backend.reserve(&candidates.claims).await);
     node.backend.release(pipeline.take_spare_places());
+    // Without places, the round's size is not known yet. The permits are returned, and `run_all` takes its own.
     (end, end.map(|_| admission))
 }
 

@@ -67,9 +67,9 @@ pub(super) struct Routes(pub(super) watch::Receiver<Option<Arc<Routing>>>);
 /// Routes the commands of one connection.
 pub(super) struct Router<'a> {
     routes: &'a Routes,
-    /// The client's.
+    /// A hash of the client's IP address.
     host: u32,
-    /// Kept from a MOVED until the connection is at rest. Otherwise a later command of the same
+    /// The routing is *pinned* from a MOVED until the connection is at rest. Otherwise a later command of the same
     /// pipeline could be served here, and overtake the redirected one.
     pinned: Option<Arc<Routing>>,
     /// The departures before the connection was opened, or before its last MOVED was sent.
@@ -156,7 +156,7 @@ impl<'a> Router<'a> {
         Self { routes, host, pinned: None, departures, known: routes.map(), redirects: (0, 0) }
     }
 
-    /// The client's host, if its sharded channels must stay on the node that took them.
+    /// The client's host, if its sharded channels must stay on the node that took them. It is unrelated to `pinned`.
     pub(super) fn pinned_host(&self, client: &Client) -> Option<u32> {
         client.loses_moved_channels().then_some(self.host)
     }
@@ -171,6 +171,7 @@ impl<'a> Router<'a> {
     pub(super) fn check_known(&mut self) -> Result<(), Error> {
         let before = std::mem::replace(&mut self.known, self.routes.map());
         let has_returned = before.zip(self.known.as_ref()).is_some_and(|(before, now)| {
+            // The epoch is the placement's number. A new server without a new placement is one that has come back.
             before.epoch == now.epoch && now.servers.iter().any(|it| !before.servers.contains(it))
         });
         if has_returned { Err(CHANGED.because(Reason::SlotsChanged)) } else { Ok(()) }
@@ -205,6 +206,7 @@ impl<'a> Router<'a> {
             self.redirects.1 = 0;
             return Ok(());
         }
+        // Only the first redirect of a pipeline counts toward the limit, because the client has seen none of them yet.
         if self.pinned.is_none() {
             let before = if self.redirects.0 == slot { self.redirects.1 } else { 0 };
             if before == REDIRECTS_MAX {

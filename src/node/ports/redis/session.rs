@@ -87,6 +87,8 @@ impl<'a, B: NodeApi> Session<'a, B> {
         }
     }
 
+    /// Whether a further command may be admitted. Once a replayed transaction has no command left, the client's next
+    /// one waits until the transaction's last reply has left.
     pub(super) fn has_room(&self) -> bool {
         self.exclusive.is_none()
             && self.unshared.is_empty()
@@ -172,7 +174,8 @@ impl<'a, B: NodeApi> Session<'a, B> {
         }
     }
 
-    /// Admits the next command of a transaction that runs like a pipeline, if there is one.
+    /// Admits the next command of a transaction that runs like a pipeline, if there is one. EXEC has already been
+    /// answered with an array header, so the command is never refused for lack of memory.
     pub(super) fn replay_next(&mut self) -> bool {
         let next = self.replay.as_mut().and_then(VecDeque::pop_front);
         self.replay_bytes -= next.as_deref().map_or(0, parser::size);
@@ -382,6 +385,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
         // A transaction that has begun to run is not redirected halfway.
         let (Some(router), None) = (&mut self.router, &self.replay) else { return Ok(()) };
         let keys = command.keys_in(args);
+        // A queued command with keys is routed together with the transaction's first key, so that all share one slot.
         let queued =
             keys.clone().next().and(self.transaction.as_ref()).and_then(Transaction::first_key);
         // The client resends a redirected command after later ones, or repeats its whole pipeline.
@@ -450,6 +454,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
         // key, or runs like a pipeline if some command needs several keys or must run alone.
         let is_replayed = home.is_err() && !transaction.is_divisible();
         plan.home = home.unwrap_or_default();
+        // A transaction with watched keys is never split, because their versions must be checked in the same commit.
         if let Watch::On(watched) = watch {
             plan.watch(watched.into_iter().map(|(_, version)| version).collect(), exec);
         } else {
@@ -616,6 +621,8 @@ impl<'a, B: NodeApi> Session<'a, B> {
                 OK
             }
             ConnectionCommand::Wait => {
+                // Within a transaction, the plan is counted as EXEC or the command is replayed. WAIT never blocks
+                // there.
                 let is_alone =
                     plan.counted.is_some_and(|(counted, _)| counted.name == command.name);
                 self.node.reach().reply(args, is_alone && self.replay.is_none())?

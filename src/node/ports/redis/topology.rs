@@ -179,6 +179,8 @@ impl<B: Host> Topology<B> {
         }
         // A node that has left hears from no master and can serve nothing. None redirects to it.
         let has_left = is_leaving && (!serves || digests.iter().all(Option::is_none));
+        // Clients are redirected only to a reachable peer that has announced the same map, so that redirects cannot
+        // loop. A node that has left redirects without that check.
         let is_target = |(at, it): (usize, &Option<u64>)| {
             are_distinct && map.own != Some(at) && (has_left || *it == Some(*digest))
         };

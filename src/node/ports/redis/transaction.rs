@@ -130,6 +130,7 @@ impl Transaction {
         self.held_bytes() + tasks * TASK_BYTES
     }
 
+    /// Makes EXEC fail after a command was refused, and drops the queued commands. The first refusal decides the reply.
     pub(super) fn doom(&mut self, error: &Error) {
         let abort = match self.abort.take() {
             Some(first) => first,

@@ -41,6 +41,8 @@ pub(super) async fn remove(
     }
     recent.cold_sort_by_key(|(_, age_ms)| *age_ms);
     let margin_ms = backend.view().map_or(0, |_| TOLERANCE_MS);
+    // A register is *disputed* if it has expired by this node's time, but perhaps not by its proposer's. All of those
+    // are read. The margin is the clock skew that a proposer tolerates.
     let disputed = recent.partition_point(|(_, age_ms)| *age_ms < margin_ms + DISPUTED_MS);
     recent.truncate(disputed + OLDER_MAX);
     // A proposer may postpone an expiry by the margin. Within it, a register exists unless the proposer denies it.
@@ -65,6 +67,7 @@ pub(super) async fn remove(
             // A Get fails on a collection that exists.
             let is_collection = result == Err(RegisterError::WrongType);
             if matches!(result, Err(RegisterError::NotStarted(Refusal::Oversized(_)))) {
+                // The read has not started, because a large value must wait for memory. It is tried again.
                 recent.push((key, age_ms));
             } else if is_collection || result.as_ref().is_ok_and(|answer| answer.version != 0) {
                 live.insert(key.stored().clone());

@@ -84,6 +84,7 @@ pub(super) async fn fetch<R: Future<Output = Read>>(
         }
         let (is_due, began) = (due.is_cancelled(), Instant::now());
         let limit = if is_due { left.max(PAGE_BYTES) } else { left };
+        // `BOUNDED` is a flag, not a size. It makes a replica decline the page instead of exceeding the limit.
         query.bytes_max = if is_due { limit } else { BOUNDED + limit };
         let result = read(query.clone()).await;
         fetched.slowest = fetched.slowest.max(began.elapsed());

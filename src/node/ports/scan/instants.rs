@@ -41,7 +41,7 @@ struct Current {
     snapshot: Option<SnapshotId>,
     /// What is left of a page whose kept states have taken more than one answer.
     rest: Option<Page>,
-    /// Whether it has been reported as split.
+    /// Whether it has been reported as *split*, which means that it has a doubtful register outside any register group.
     is_split: bool,
 }
 
@@ -100,6 +100,7 @@ impl<B: DataPath> Instants<B> {
                 let snapshot = Box::pin(self.snapshot_for(&page, &position)).await?;
                 let current = Current { position, snapshot, rest: None, is_split: false };
                 if snapshot.is_some() {
+                    // This page was read before the snapshot was known, so it is discarded and read again.
                     self.pager.reread(current.position.clone());
                     self.current = Some(current);
                     continue;
@@ -164,6 +165,8 @@ impl<B: DataPath> Instants<B> {
         let end = (next.partition == partition).then(|| just_after(&next.after));
         let covered = keys.start.clone()..end.unwrap_or(keys.end.clone()).min(keys.end.clone());
         let kept = match self.ask(partition, covered, Hold::new(Some(id), keys)).await {
+            // A partial scan goes on without the snapshot. The flag makes `pass` report the page's tagged registers.
+            // The page still has its expired registers, which are removed without waiting for a proposer.
             Err(_) if self.selection.partial => {
                 page.facts.had_transactions = true;
                 let now = self.backend.expiry_time();

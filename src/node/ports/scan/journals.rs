@@ -79,6 +79,7 @@ pub(super) async fn replay(
 ) -> Result<JournalMark, ScanError> {
     let was_due = due.is_cancelled();
     let unread = |failure: Failure| ScanError::unread(backend, &failure);
+    // A fetch is due once the scan is about to need it. A read that fails before then is repeated when it is.
     match read(backend, page, Some(EMPTY_BYTES_MAX), timeout).await.map(|it| JournalMark::of(&it)) {
         Ok(empty @ JournalMark::Empty(_)) => return Ok(empty),
         Err(failure) if was_due => return Err(unread(failure)),
@@ -96,6 +97,7 @@ pub(super) async fn replay(
     let results = backend.registers(vec![(fence, None)], timeout).await;
     let finished = results.into_iter().try_for_each(|result| result.map(drop));
     finished.map_err(|error| ScanError::of_proposer(error, "a transaction to finish"))?;
+    // The journal's state after the replay was not read. `Busy` makes the scan assume that transactions have run.
     Ok(JournalMark::Busy)
 }
 

@@ -127,6 +127,7 @@ pub(crate) struct Pager<B> {
     current: Fetched,
     /// At most one for each partition.
     ahead: VecDeque<Fetch>,
+    /// Adds fetches to cover the round trip to distant replicas. A probe's *window* is instead a range of partitions.
     window: CongestionWindow,
     /// The size of the largest recent fetch.
     peak_bytes: u32,
@@ -270,6 +271,8 @@ impl<B: DataPath> Pager<B> {
     }
 
     async fn read_ahead(&mut self) {
+        // The steps are: find the empty partitions, make the nearest fetches due, and start new fetches. A listing can
+        // cover all partitions at once, so it is tried before the first probe.
         if let Some(window) = self.plan.due_probe().filter(|_| self.ahead.is_empty()) {
             let listed = if self.plan.has_probed() { None } else { Box::pin(self.list()).await };
             match listed {
@@ -284,6 +287,7 @@ impl<B: DataPath> Pager<B> {
             if !fetch.due.is_cancelled() {
                 let Some(room) = room_when_due(&self.backend, place) else { break };
                 fetch.room = Some(room);
+                // Cancelling the token is the signal that the fetch is due. It does not stop the fetch.
                 fetch.due.cancel();
             }
         }
@@ -441,6 +445,7 @@ async fn read_pages<B: DataPath>(
     timeout: Duration,
     before: Before,
 ) -> Result<Fetched, ScanError> {
+    // A raw page keeps its deleted and expired registers, because the snapshot judges them as of its own instant.
     let is_raw = matches!(before, Before::Snapshot);
     let replayed = match before {
         Before::Ignore | Before::Snapshot => Ok(None),

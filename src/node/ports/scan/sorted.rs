@@ -127,6 +127,7 @@ impl<B: DataPath> Sorted<B> {
         let mut now = self.backend.expiry_time();
         if self.selection.registers {
             Box::pin(self.sift_registers(&mut pages, now)).await?;
+            // The remaining registers are live. At time zero, `show` cannot take any of them for expired.
             now = Wall(0);
         }
         let (mut entries, mut taken) = (Vec::new(), 0);
@@ -137,6 +138,8 @@ impl<B: DataPath> Sorted<B> {
                 break;
             }
         }
+        // The next wave aims at half of `WAVE_BYTES`, at this wave's mean size. It grows at most fourfold, and has no
+        // more reads than were used if this one has ended inside a run.
         let fitting = taken * WAVE_BYTES / 2 / sizes[..taken].iter().sum::<usize>().max(1);
         self.width =
             fitting.min(if self.was_cut { taken } else { 4 * self.width }).clamp(1, WAVE_MAX);
@@ -153,6 +156,7 @@ impl<B: DataPath> Sorted<B> {
     /// more time.
     async fn list(&mut self, limit: u32) -> Result<bool, Status> {
         let Self { backend, selection, rest, order, .. } = self;
+        // Many names can belong to one group, so `limit` says little about how many a list of groups needs.
         let least = if order.groups { NAMES_MAX } else { limit };
         rest.count_max = rest.count_max.saturating_mul(4).max(least).min(NAMES_MAX);
         let Selection { registers, consistency, timeout, .. } = *selection;

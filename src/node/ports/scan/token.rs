@@ -1,4 +1,4 @@
-//! Page tokens: where a walk over all keys stands. They hold for as long as the cluster does,
+//! Page tokens, which say where a scan or a query continues. They stay valid for as long as the cluster exists,
 //! through restarts and on any node.
 
 use bytes::{BufMut, Bytes, BytesMut};

@@ -50,6 +50,7 @@ impl Details {
             span.tell("network.peer.port", i64::from(port));
         }
         let level = Fields::default().consistency(self.consistency);
+        // A strict request needs at least a quorum, whatever level it names.
         let level = level.map(|it| if self.strict { it.max(Consistency::Quorum) } else { it });
         if let Some(level) = level {
             span.tell("coterie.consistency", level_name(level));

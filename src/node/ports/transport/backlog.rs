@@ -44,6 +44,7 @@ impl Backlog {
     pub(crate) async fn drive<F: Future>(&self, mut connection: Pin<&mut F>) -> F::Output {
         poll_fn(|cx| {
             let polled = connection.as_mut().poll(cx);
+            // Each poll reads one portion, and resets the count. A portion with few held calls ends the backlog.
             let has_caught_up = |held: &mut Held| {
                 polled.is_ready() || std::mem::take(&mut held.calls_in_portion) < PORTION_CALLS_MIN
             };

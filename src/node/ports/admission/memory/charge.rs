@@ -26,7 +26,9 @@ const CONNECTION_BYTES: u32 = 4 << 20;
 pub(crate) struct Account {
     pool: Arc<Pool>,
     holder: Arc<Holder>,
+    /// One permit for each byte of the large reads that the connection may have in progress.
     turns: Arc<Semaphore>,
+    /// Notified when unsent bytes are released while the client is behind with reading.
     caught_up: Notify,
     _buffers: Option<Standing>,
 }
@@ -132,7 +134,7 @@ impl Charge {
         }
     }
 
-    /// Returns false, and changes nothing, if there is no room.
+    /// Returns false, and changes nothing, if there is no room. Shrinking always succeeds.
     pub(crate) fn try_resize(&mut self, bytes: usize, need: Need) -> bool {
         let (bytes, Account { pool, holder, .. }) = (bytes - bytes % UNIT_BYTES, &*self.account);
         if bytes > self.bytes {
@@ -180,6 +182,7 @@ impl Charge {
         patience: Duration,
         seat: impl FnOnce(&Pool) -> Arc<Seat>,
     ) -> Option<Self> {
+        // The queue counts every grant as large. The charge must be large too, or it would be released as a small one.
         let bytes = bytes.max(SMALL_CHARGE_MAX + 1).next_multiple_of(UNIT_BYTES);
         let pool = self.account.pool();
         let is_granted = pool.try_grow(0, bytes, Need::Ordinary)

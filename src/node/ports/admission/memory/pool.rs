@@ -226,6 +226,7 @@ impl Pool {
 
     /// Takes a large charge once it is the seat's turn. Returns false if the request is refused.
     pub(super) async fn wait(&self, seat: Arc<Seat>, bytes: usize, patience: Duration) -> bool {
+        // A seat is a request's rank in the queue. It also records the large charge that the request already holds.
         let fits = seat.held.load(Relaxed) + bytes <= REQUEST_POOLS_MAX * self.size;
         let is_granted = fits && timeout(patience, self.turn(seat, bytes)).await == Ok(true);
         if !is_granted {
@@ -310,6 +311,8 @@ impl Pool {
         let (small_max, lead) = Need::Lead.eighths();
         let eighth = self.part(1);
         let small = self.small.load(Relaxed).clamp(eighth, small_max * eighth);
+        // The lead may take all that the small charges leave, and the other needs a part of that. `least` keeps room
+        // for the largest upload, even with `Need::Lasting`.
         let least = self.upload_bytes.div_ceil(Need::Lasting.eighths().1);
         ((8 * eighth - small) / lead).max(least) * need.eighths().1
     }

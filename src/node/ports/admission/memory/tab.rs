@@ -30,7 +30,9 @@ struct Tab {
     declared: usize,
     /// The bytes of the values that were read since that declaration.
     results: usize,
+    /// The request's rank in the pool's queue, from its first wait until it ends.
     seat: Option<Arc<Seat>>,
+    /// Whether it is one of a connection's concurrent calls, which share a limit on large reads in progress.
     takes_turns: bool,
 }
 
@@ -86,10 +88,12 @@ pub(crate) fn set_results(bytes: usize) {
 
 /// Like [`set_results`], before the memory is allocated. Returns false if no room comes in time.
 pub(crate) async fn gather(pool: &Arc<Pool>, bytes: usize, patience: Duration) -> bool {
+    // The outer `None` means that the task has no tab, and the inner one that the bytes fit. Neither has to wait.
     let missing = with(|tab| {
         let fits = tab.charge.try_resize(tab.declared + bytes, Need::Ordinary);
         (!fits).then(|| bytes.saturating_sub(tab.results))
     });
+    // This temporary charge keeps the room until `set_results` has added the bytes to the tab's own charge.
     let _room = match missing.flatten() {
         Some(missing) => match wait(pool, missing, patience).await {
             None => return false,

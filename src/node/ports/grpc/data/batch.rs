@@ -134,6 +134,7 @@ impl Batch {
                 Err(status) if status.code() == Code::FailedPrecondition => status.details().len(),
                 Err(_) => return answer,
             };
+            // The first result is exempt from the limit. Otherwise no batch could ever return a very large key.
             if bytes > 0 && bytes + more > ANSWER_BYTES_MAX {
                 return Err(error::answer_full(ANSWER_BYTES_MAX));
             }

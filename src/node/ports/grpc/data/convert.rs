@@ -51,8 +51,11 @@ pub(super) struct PutParts {
     pub(super) keep_ttl: Option<bool>,
     pub(super) request_id: Bytes,
     pub(super) context: Bytes,
+    /// Whether a concurrent plain write wins over this one, instead of causing a conflict.
     pub(super) yields: bool,
+    /// Whether it restores one sibling of a saved key, and so gets higher limits on siblings and record size.
     pub(super) copies_sibling: bool,
+    /// The client's deadline for starting the write, on this node's clock.
     pub(super) start_by: Option<Mono>,
 }
 
@@ -92,6 +95,7 @@ pub(super) fn put(
     cluster: impl FnOnce() -> Result<ClusterId, Status>,
 ) -> Result<Op, Status> {
     let key = fields.key(parts.key);
+    // The outer `None` means that the field was refused. `Some(None)` is a delete.
     let value = match parts.value {
         Some(value) => fields.value(value, value_bytes_max).map(Some),
         None => Some(None),
@@ -147,6 +151,7 @@ pub(super) fn shown(
     };
     let all = || read.visible.iter().rev().map(sibling).collect();
     if let Some(found) = read.conflict.filter(|_| !all_siblings && !latest) {
+        // The error shows all siblings, so it gets the full context, with which a write replaces them.
         let context = read.context(cluster, &asked.key, true);
         let message = conflict::message(found, all(), context, conflict_bytes_max);
         return Err(conflict::status(&message));

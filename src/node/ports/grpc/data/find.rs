@@ -33,7 +33,7 @@ enum Holder {
     RegisterGroup,
 }
 
-/// The range of stored keys in which one kind of data would be.
+/// The range of stored keys in which one kind of data would be. This file also calls it a *place*.
 struct SearchRange {
     holder: Holder,
     /// What roles are checked against.
@@ -62,6 +62,7 @@ pub(super) async fn find<B: NodeApi>(
     // The caller has not asked to read these names, so a missing role is not audited as a denial.
     let is_allowed = places.iter().all(|place| call.grant.may_read(&place.name));
     places.retain(|place| call.grant.may_read(&place.name));
+    // These are the other kind of places, those of `limits.in_flight`. Each range to search takes one.
     let _places = Gate::enter(&service.requests, places.len())?;
     backend.traffic().count_keyless(Instant::now());
     let findings = join_all(places.iter().map(|place| place.search(backend, call.timeout))).await;

@@ -56,7 +56,8 @@ pub(crate) struct CallContext {
     pub(crate) timeout: Duration,
     pub(crate) traced: Traced,
     timer: Timer,
-    /// The value of [`UNCHECKED`] in the response, if it has one.
+    /// The value of [`UNCHECKED`] in the response, if it has one. An *unchecked* write had no context, and did not
+    /// read, or was not stored by, a majority of its replicas.
     unchecked: Option<MetadataValue<tonic::metadata::Ascii>>,
 }
 
@@ -265,6 +266,7 @@ impl<B: NodeApi> KvService<B> {
         match self.walk(&call, message, scope) {
             // The stream takes over the span and the timer, and ends them with its last page.
             Ok((walk, place)) => {
+                // These options came as metadata, and wrap each page token. The echo tells the client to unwrap it.
                 let echoes = [
                     (ALLOW_PARTIAL, walk.is_partial()),
                     (proto::GROUP_REPORTS, walk.reports_groups()),

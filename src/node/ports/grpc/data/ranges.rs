@@ -130,6 +130,7 @@ pub(super) async fn delete<B: NodeApi>(
     // The deletes must leave room for other requests.
     let limit = (service.settings.in_flight_max / 4).clamp(1, KEYS_MAX);
     let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+    // The read gets half of the time, so that the deletes have the rest.
     let page_token = selection.read(&service.backend, limit, call.timeout / 2, take).await?;
     drop(reading);
 

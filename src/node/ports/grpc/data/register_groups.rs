@@ -49,6 +49,8 @@ impl<B: NodeApi> RegisterGroupService<B> {
             .transaction()
             .ok_or_else(|| error::defect("valid steps do not make a transaction"))?;
         let name_bytes: usize = steps.items.iter().map(|it| it.1.key.name().len()).sum();
+        // It counts toward `limits.in_flight` by its bytes or by its items, whichever is more. A load can have more
+        // items than `KEYS_MAX`, but counts no more of them than an ordinary transaction.
         let count = steps.items.len().min(register::Transaction::KEYS_MAX);
         let count = places(name_bytes + transaction.value_bytes()).max(count);
         let request = register::Request::transact(transaction);

@@ -75,7 +75,7 @@ pub(super) async fn read(
     })
 }
 
-/// The query that continues a page, if the response has room for all that it can return.
+/// The query that continues a page, if the page is short enough for the response to take another.
 fn rest_of(query: &Query, page: &QueryPage) -> Option<Query> {
     let (last, instant) = page.last.as_ref().zip(page.instant)?;
     let items = u32::try_from(page.items.len()).ok().filter(|it| *it < query.limit)?;
@@ -83,6 +83,8 @@ fn rest_of(query: &Query, page: &QueryPage) -> Option<Query> {
     let mut rest = Query { limit: query.limit - items, ..query.clone() };
     rest.continue_after(last);
     rest.hold = rest.hold.map(|hold| Hold::new(instant.snapshot, hold.keys));
+    // Only a short page is continued. It must have used less than half of a page's bytes, and leave room for the next
+    // query's items or for half of the item limit, whichever is less.
     let more = rest.items_max().min(TurnLimit::ITEMS_MAX / 2);
     let is_short =
         page.items.len() + more <= TurnLimit::ITEMS_MAX && bytes < query.form.bytes_max() / 2;

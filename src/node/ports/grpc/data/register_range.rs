@@ -32,6 +32,7 @@ pub(super) struct Selection {
 /// The evidence that all pages so far show one instant. The default is *torn*: they may show different instants.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Since {
+    /// The group's version at that instant, or 0 if the pages are torn.
     group_version: u64,
     /// When the first of their items expires.
     expiry: Wall,
@@ -60,7 +61,8 @@ impl Since {
         !self.is_torn() && self.group_version == instant.group_version && instant.time < self.expiry
     }
 
-    /// Takes it off the front of a token. `None` for the empty token of a first page.
+    /// Takes it off the front of a token, where it has 17 bytes. `None` for the empty token of a first page. A token
+    /// without it counts as torn.
     pub(super) fn take(token: &mut Bytes) -> Option<Self> {
         if *token.first()? != SINCE || token.len() <= 17 {
             return Some(Self::default());

@@ -348,6 +348,7 @@ impl<B: NodeApi> Registers for RegisterService<B> {
                 keep_ttl: false,
             })
         };
+        // Restores write with `Load`, so it must reach the registers that they have closed.
         let target = Target { database, name: &key, is_restore: true, deadline };
         let answer = self.write(&call, target, condition, parse).await;
         call.end(answer)

@@ -88,6 +88,8 @@ pub(super) fn parse(
         message.steps.into_iter().map(|it| proto::CommitStep { kind: Some(Kind::Item(it)) });
     let message =
         proto::CommitRequest { group: message.group, steps: steps.collect(), deadline: None };
+    // A `Transact` is parsed as a `Commit` that has only steps on items. Without a group, `Steps::transaction` builds
+    // the plain form of a transaction, which has no ranges.
     Ok(Steps { group: None, ..parse_commit(message, value_bytes_max)? })
 }
 
@@ -126,6 +128,7 @@ pub(super) fn parse_commit(
                     return parsed.items.extend(step.map(|it| (index, it)));
                 }
                 (Some(Kind::RequireEmpty(range)), Some(group)) => {
+                    // `Require` takes the digest of the range's items, and that of an empty range is 0.
                     Some(OnRange::parse(fields, group, &range, RangeAction::Require(0)))
                 }
                 (Some(Kind::RequireUnchanged(version)), Some(group)) => {

@@ -46,6 +46,7 @@ impl<B: NodeApi> Admin for AdminService<B> {
             return Ok(Response::new(discovery::status(status)));
         }
         if let Some(view) = self.0.view() {
+            // The fenced IDs are those of members that were replaced or removed.
             let ids = view.ids.values().chain(view.fenced.iter());
             status.all_node_ids = ids.map(ToString::to_string).collect();
         }
@@ -88,6 +89,7 @@ impl<B: NodeApi> Admin for AdminService<B> {
     ) -> Result<Response<proto::InitResponse>, Status> {
         let within = timeout(request.metadata(), admin_commands::ANSWER_WITHIN);
         let done = admin_commands::give(&self.0, AdminCommand::Init, within).await?;
+        // The tag names the placement version that the command has created. It is empty if the cluster already existed.
         let (cluster_name, created) = (self.0.status().cluster_name, !done.tag.is_empty());
         Ok(Response::new(proto::InitResponse { name: done.name, cluster_name, created }))
     }

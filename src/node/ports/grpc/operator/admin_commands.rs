@@ -49,6 +49,7 @@ pub(super) async fn check_hints<B: Administration>(backend: &B, name: &str) -> R
     // The risk exists only while an earlier removal is unfinished. That member still counts in the ring change, but is
     // no longer listed.
     let status = backend.status();
+    // `home` is set for a node that a live placement version includes under its current node ID.
     let listed = status.members.iter().filter(|member| member.home).count();
     if status.change.is_none_or(|change| change.members as usize <= listed) {
         return Ok(());
@@ -84,6 +85,7 @@ pub(super) fn name(text: &str) -> Result<NodeName, Status> {
     })
 }
 
+/// Parses a *tag*, the `NUMBER:HASH` that identifies a placement version.
 pub(super) fn tag(fields: &mut Fields, field: &str, text: &str) -> Option<PlacementTag> {
     let parsed = text.split_once(':').and_then(|(number, hash)| {
         let hash = u64::from_str_radix(hash, 16).ok()?;

@@ -87,6 +87,8 @@ pub(super) fn apply(
     let parent = &view.newest().placement;
     let expected = admin_commands::newest(&request.parent, parent)?;
     let mut fields = Fields::default();
+    // The tag identifies the placement version that the plan has promised. `Some(None)` accepts any version, and the
+    // outer `None` means that the field was refused.
     let made = match request.tag.as_str() {
         "" => Some(None),
         text => admin_commands::tag(&mut fields, "tag", text).map(Some),

@@ -70,6 +70,8 @@ impl<B: NodeApi> Fencing for FencingService<B> {
             return Err(fields.into_status());
         }
         let (window, partitions) = self.window(first_partition)?;
+        // A fence changes no register, but runs only under a higher ballot. One ballot covers a whole partition, so any
+        // one key of each partition will do.
         let fence = |key| (register::Request::new(key, Operation::Fence(Ballot(ballot))), None);
         let requests =
             RegisterKey::one_in_each(&window, partitions).into_iter().map(fence).collect();
@@ -104,6 +106,7 @@ fn response(
     partitions: u16,
     ballot: u32,
 ) -> Response<BallotsResponse> {
+    // The client continues at the first partition that is not done. After the last one, that wraps around to 0.
     let next = window.nth(done).unwrap_or(window.end);
     Response::new(BallotsResponse { next_partition: (next % partitions).into(), ballot })
 }

@@ -1,4 +1,4 @@
-//! What is stored of a key, as it is told.
+//! Builds the response to `Inspect`: this node's own record of a key, and the hints that it holds for the key.
 
 use bytes::Bytes;
 use coterie_base::Wall;
@@ -9,7 +9,7 @@ use coterie_protocol::model::{Record, Sealed, Sibling};
 use coterie_protocol::ring::View;
 use coterie_protocol::worker::inspect::{Inspection, StoredCopy};
 
-/// The answer of the node whose view it is.
+/// `now` is the time by which values count as expired.
 pub(super) fn told(view: &View, found: Inspection, now: Wall) -> proto::InspectResponse {
     let (hidden, in_conflict) = match &found.own {
         StoredCopy::Whole(_, record) => (hidden(record, now), record.conflict(now).is_some()),
@@ -65,6 +65,7 @@ fn whole(sealed: &Sealed, record: &Record, now: Wall) -> proto::StoredCopy {
 
 fn sibling(sibling: &Sibling, record: &Record, now: Wall) -> proto::StoredSibling {
     let kind = match (sibling.value(), sibling.is_live(now)) {
+        // An expired value whose bytes were freed has no value left, but nobody has deleted it.
         (None, _) if record.is_freed(sibling.dot) => Kind::Expired,
         (None, _) => Kind::Tombstone,
         (Some(_), true) => Kind::Value,
