@@ -225,7 +225,8 @@ impl Client {
         self.ask_cluster(address, request, async |mut it, request| it.collect(request).await).await
     }
 
-    /// Reads or raises the ballots of some partitions. Later versions of their registers lie above a raised ballot.
+    /// Reads or raises the Paxos ballots of some partitions. Later versions of their registers lie above a raised
+    /// ballot. A raise is harmless to repeat, so its errors are classified like those of a read.
     /// `node` is an index into the known nodes, and wraps around.
     #[doc(hidden)]
     pub async fn ballots(

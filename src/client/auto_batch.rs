@@ -68,7 +68,7 @@ struct Batch<K: Kind> {
     options: K,
     earliest: Instant,
     latest: Instant,
-    /// That of the write which must start first.
+    /// The earliest time by which one of its writes must start, with the reading of the node's clock for it.
     start_by: Option<(Instant, Reading)>,
     entries: Vec<K::Entry>,
     replies: Vec<Reply<K>>,
@@ -226,6 +226,7 @@ impl Batchable for proto::GetRequest {
         &lanes.reads
     }
 
+    /// It drops `omit_value`, which `Gets::request` derives from `all_siblings` as a plain read does.
     fn to_entry(&self) -> (Gets, bytes::Bytes) {
         let Self { key, consistency, strict, sloppy, all_siblings, latest, omit_value: _ } =
             self.clone();

@@ -172,6 +172,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn check_many(&self, keys: Vec<Bytes>) -> Vec<Option<Error>> {
         let consistency = Some(super::Consistency::All);
+        // With `latest`, a key in conflict returns a value instead of an error. `is_check` leaves that value out.
         let options = BatchOptions { consistency, latest: true, ..BatchOptions::default() };
         let kind = Gets { is_check: true, ..Gets::new(self, &options) };
         self.run_batches(kind, keys, &options).await.into_iter().map(Result::err).collect()
@@ -385,6 +386,7 @@ async fn run<K: Kind>(
             call::run(client, preference, K::METHOD, request, K::EFFECT, until, &K::send).await;
         let tried = tried.map(K::outcomes);
         starts_until = starts_until.max(tried.starts_until);
+        // A batch that is too large uses up no round. The client also limits later batches to half of its size.
         if open.len() > 1
             && tried.answer.as_ref().is_err_and(|it| it.reason() == proto::REQUEST_TOO_LARGE)
         {
@@ -422,6 +424,7 @@ async fn run<K: Kind>(
             // The remaining keys only lacked room in the response, so this round does not count as an attempt.
             rounds -= 1;
         } else if !open.is_empty() {
+            // A retry goes to any node, because whatever has cut off this replica may have cut off the others.
             replica = None;
             tokio::time::sleep(pause).await;
         }
@@ -475,6 +478,7 @@ fn settle<K: Kind>(
         node.note_error(&error);
         entry.attempts += attempts;
         entry.outcome_unknown |= !error.outcome_is_known();
+        // An error that no other node would change is final, and replaces those of earlier attempts.
         let settled = !error.worth_another_node();
         let mut error = if settled { error } else { error.or_more_telling(entry.told.take()) };
         error.note_attempts(entry.attempts, entry.outcome_unknown);

@@ -229,6 +229,8 @@ where
     let place = |node: &Arc<Node>| all.iter().position(|known| Arc::ptr_eq(known, node));
     let mut tried: Vec<usize> = asked.iter().filter_map(place).collect();
     let before = tried.len();
+    // `told` is the most informative error so far. `unsent` counts the tries that have used up no attempt. The first
+    // `before` entries of `tried` come from an earlier call, and steer only the choice of nodes and the pauses.
     let (mut outcome_unknown, mut told, mut unsent) = (false, None, 0);
     let further_min = FURTHER_MIN.min(time_until(until) / FURTHER_MIN_PART);
     let (mut pace, mut starts_until) = (Pace::new(client, shape.bytes, until, all.len()), None);

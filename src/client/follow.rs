@@ -132,6 +132,7 @@ async fn refresh(shared: &Arc<Shared>) {
     let mut kept: Vec<Arc<Node>> =
         all.iter().filter(|node| node.given || is_member(node)).cloned().collect();
     let mut asking = JoinSet::new();
+    // A node is asked again if its ID is unknown, or if it has failed since it last named its cluster (`broke`).
     for node in kept.iter().filter(|node| node.id().is_none() || node.broke()) {
         asking.spawn(ask(node.clone(), cluster.clone()).boxed());
     }
@@ -139,6 +140,7 @@ async fn refresh(shared: &Arc<Shared>) {
     // address is still needed, because the given one may be a load balancer that next connects to another zone.
     let is_alias =
         |node: &Node, id: &str| shared.zone.is_none() && node.has_id(id) && !node.broke();
+    // The `false` below marks an address as learned, not given. It is dropped once no member advertises it.
     for member in &seen.members {
         let address = &member.client_address;
         let is_known =
@@ -166,10 +168,12 @@ async fn refresh(shared: &Arc<Shared>) {
             kept.push(node);
         }
     }
+    // A relay, such as a node that is still joining, only forwards requests. Calls ask it last.
     for node in &kept {
         node.set_relay(seen.members.iter().any(|m| m.relay && node.has_id(&m.node_id)));
     }
     shared.nodes.replace(kept.clone());
+    // The zone comes first, because the router chooses among the nodes that it marks as local.
     if let Some(zone) = &shared.zone {
         zone.update(&source, &seen, &shared.nodes, &shared.options).await;
     }

@@ -36,6 +36,7 @@ impl FullScan {
     /// Only the prefix and the consistency level apply to registers too.
     pub fn new(client: &Client, options: ScanOptions) -> Self {
         let prefix = Some(options.prefix.clone());
+        // No register has a name that long, so such a prefix leaves only the ordinary keys.
         let prefix = prefix.filter(|it| it.len() <= register_item::NAME_BYTES_MAX);
         Self::with_registers(client, options, prefix, register_item::DATABASES)
     }
@@ -43,6 +44,7 @@ impl FullScan {
     /// The items of the group and of the register group with this name, whatever prefix `options` has.
     pub fn of_group(client: &Client, group: &[u8], options: ScanOptions) -> Self {
         let options = ScanOptions { prefix: item::group_prefix(group).into(), ..options };
+        // Register groups exist only in database 0, so one database is enough.
         Self::with_registers(client, options, register_item::encode(group, b"").ok(), 1)
     }
 

@@ -69,7 +69,7 @@ pub(super) struct Node {
     local: AtomicBool,
     /// Whether this is a second address of a node. It may be a load balancer, and so has no zone.
     pub(super) alias: AtomicBool,
-    /// Whether it may be cut off. Only a client with a zone acts on this.
+    /// Whether it may be cut off from the other zones. Only a client with a zone acts on this.
     suspect: AtomicBool,
 }
 
@@ -123,6 +123,8 @@ impl Nodes {
         let tried = &tried[tried.len() / count * count..];
         let order = || (first..first + count).map(|at| at % count).filter(|at| !tried.contains(at));
         let now = self.now();
+        // The regular nodes come first, and then the reserves. `may_be_asked` claims a node's probe if one is due, so
+        // the search must stop at the first node that it accepts.
         let well = [false, true].into_iter().find_map(|reserve| {
             order().find(|&at| all[at].is_reserve() == reserve && all[at].may_be_asked(now))
         });

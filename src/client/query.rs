@@ -185,6 +185,8 @@ impl Group {
         let Query { consistency, timeout, .. } = query;
         let options =
             BatchOptions { consistency, timeout, strict: Some(false), ..Default::default() };
+        // An item with siblings has a context only with `all_siblings`. Each delete *yields*: it removes what that
+        // context covers, and a concurrent plain write wins over it.
         let mut query = query.keys_only().all_siblings().contexts();
         // One batch at a time leaves room for other requests.
         let mut limit = batch::KEYS as u64;

@@ -66,8 +66,11 @@ impl Router {
 
 impl Routes {
     fn new(ring: Arc<Ring>, status: &StatusResponse, known: &[Arc<Node>]) -> Self {
-        // A node in the client's zone is never further from a quorum than a distant replica.
+        // If the client's zone has any node, keys go only to replicas in that zone. A local node that is no replica is
+        // never further from a quorum than a distant replica.
         let has_local = known.iter().any(|node| node.is_local());
+        // `home` marks a member of the ring, and `relay` one that only forwards requests. Of several addresses of a
+        // member, one that has not failed is preferred.
         let node = |name: &String| {
             let mut members = status.members.iter();
             let member = members.find(|it| it.name == *name && it.home && !it.relay)?;

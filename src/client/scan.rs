@@ -76,6 +76,7 @@ pub struct Scan {
     failures: u32,
     stalled: Option<Instant>,
     ended: bool,
+    /// If set, the scan skips what too few replicas can serve, and this collects those gaps. See `allow_partial`.
     partial: Option<Partial>,
 }
 
@@ -107,6 +108,7 @@ impl Scan {
     pub async fn next(&mut self) -> Result<Option<ScanPage>, Error> {
         let Some(throttle) = self.client.throttle.clone() else { return self.next_page().await };
         loop {
+            // The node sets the pace of a stream, so a scan takes only one byte of the throttle's window.
             let (permit, position) = (throttle.admit(1).await, self.options.page_token.clone());
             match self.next_page().await {
                 Err(error) if error.is_overload() => permit.back_off(error).await?,
@@ -189,7 +191,7 @@ impl Scan {
         }
     }
 
-    /// A page must come within this.
+    /// The time within which a page must come. It is unrelated to `ScanOptions::limit`, which counts entries.
     fn limit(&self) -> Duration {
         self.options.timeout.unwrap_or(self.client.shared.options.timeout)
     }
@@ -237,6 +239,7 @@ impl Scan {
                 .message()
                 .await?
                 .ok_or_else(|| Status::unavailable("the scan ended before its last page"))?;
+            // The node has wrapped the token in a list of gaps. This unwraps it, before `advance` judges by it.
             if let Some(partial) = &self.partial {
                 partial.on_page(&mut page.page_token, page.partitions_total)?;
             }

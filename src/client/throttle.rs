@@ -2,6 +2,9 @@
 //!
 //! Requests wait for room, and batches are cut to fit. Keys that meet a [`Setback`] are sent again
 //! after a pause. They fail only if nothing at all has succeeded for the throttle's patience.
+//!
+//! The window bounds the bytes in flight. A *setback* is an overload, a timeout or an outage. The *patience* is a time
+//! that the command sets. A request *outlasts* the setbacks after which it is sent again.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;

@@ -71,6 +71,7 @@ impl UpdateOptions {
     /// The options that give the value which replaces `read` its expiry. The read names the time, because the
     /// write may find that the value has expired meanwhile.
     fn expiry_after(&self, read: &Reading) -> WriteOptions {
+        // The caller's `keep_ttl: true` is not passed on. Either the read supplies the expiry, or the key was absent.
         let (ttl, keep_ttl) = (self.ttl, self.keep_ttl.filter(|keeps| !keeps));
         if read.value.is_some() && self.keep_ttl.unwrap_or(ttl.is_none()) {
             read.keeping_expiry()
@@ -134,8 +135,10 @@ impl Target {
         mut merge: impl FnMut(&[Bytes]) -> Option<Bytes>,
     ) -> Result<Option<Bytes>, Error> {
         let UpdateOptions { consistency, ttl, timeout, .. } = *options;
+        // An invalid TTL is refused before anything is read or `merge` is called.
         ttl_ms(ttl)?;
         let sloppy = options.sloppy(client);
+        // Only the pauses count against this. Each read and write has the whole timeout.
         let mut patience = timeout.unwrap_or(client.shared.options.timeout);
         loop {
             let (merged, expiry, context) = match self.read(client, options).await {

@@ -42,9 +42,11 @@ pub(super) struct Window {
     bytes: usize,
     in_flight: usize,
     /// The size after the last halving.
+    /// From that size on, it grows more slowly: see `CAUTION`.
     cautious_from: usize,
     /// How often it was halved. Requests that fail together halve it once.
     halvings: u64,
+    /// The shortest response time of a request that succeeded, which stands for the distance.
     fastest: Duration,
     latest: Duration,
     progressed: Option<Instant>,
@@ -166,6 +168,7 @@ impl Window {
             // Nothing tells how much is too much, so it starts again from one key, as TCP does.
             Setback::Timeout if quiet_since == share.began => self.bytes = 0,
             Setback::Timeout | Setback::Overload if share.halvings == self.halvings => {
+                // A window that was not full says nothing about the load, so the bytes in flight are halved instead.
                 self.bytes = self.bytes.min(self.in_flight) / 2;
                 (self.cautious_from, self.halvings) = (self.bytes, self.halvings + 1);
             }

@@ -2,6 +2,9 @@
 //!
 //! A node that is cut off from the other zones still answers, with refusals or unchecked writes. Either
 //! demotes it. Only the background refresh restores it, so no call is spent on a probe.
+//!
+//! A node is *local* if it is in the client's zone, and *suspect* after such a sign or a failure. A node that is both
+//! is *demoted*. An *alias* is a second address of a node, which may be a load balancer.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -41,6 +44,8 @@ impl Zone {
         let was_local = tried.last().map(|&at| all[at].is_local());
         let is_usable =
             |node: &Node| !(node.broke() || node.is_reserve() || node.alias.load(Relaxed));
+        // In the sort key, `false` comes first. A retry changes sides, then avoids demoted nodes, and only then prefers
+        // local ones.
         (0..all.len()).filter(|&at| !tried.contains(&at) && is_usable(&all[at])).min_by_key(|&at| {
             let is_local = all[at].is_local();
             (Some(is_local) == was_local, all[at].is_demoted(), !is_local, rand::random::<u16>())
@@ -49,6 +54,7 @@ impl Zone {
 
     /// Lets a load balancer replace a suspect node.
     pub(super) fn fail_over(&self, only: &Node, nodes: &Nodes, options: &Options) {
+        // Periods count from 1, because `reconnected` starts at 0. Only the first caller of a period raises it.
         let period = nodes.now() / RECONNECT_MS + 1;
         if only.is_suspect()
             && self.reconnected.fetch_max(period, Relaxed) < period
@@ -125,6 +131,7 @@ async fn check(node: &Node, local: &[String]) -> bool {
 /// Whether a node is one of the `local` members, and reaches another zone if there is one.
 fn is_preferred(status: &StatusResponse, local: &[String]) -> bool {
     let distant = status.members.iter().filter(|it| it.home && !local.contains(&it.name));
+    // The maximum is `Some(false)` only if there are distant ring members, and it reaches none of them.
     let is_cut_off = distant.map(|it| it.reachable).max() == Some(false);
     local.contains(&status.name) && !is_cut_off
 }

@@ -44,7 +44,9 @@ pub struct Availability {
     /// See [`alike_coordinators`].
     alike: Vec<Vec<usize>>,
     states: Vec<PartitionState>,
+    /// The smallest spare of any partition: how many more replicas answer than a quorum needs.
     spare: isize,
+    /// Which replicas may lack writes for which no hint exists.
     lag: Lag,
 }
 
@@ -290,6 +292,7 @@ impl Quorums<'_> {
     fn spare_through(self, at: usize) -> isize {
         let node = self.node(at);
         let read = self.read_spare(at);
+        // A node that is joining or leaving refers strict requests to other nodes, so only its reads count.
         if node.coordinates != Coordinates::Everything {
             return read;
         }
@@ -311,6 +314,7 @@ impl Quorums<'_> {
                 && replica.is_confirmed
                 && replica.coordinates == Coordinates::Everything
         };
+        // If no replica accepts it, the spare of the called node's own links stands in.
         let forwarded = replicas.iter().filter(accepts).map(|&other| self.write_spare(other)).min();
         read.min(forwarded.unwrap_or_else(|| self.write_spare(at)))
     }

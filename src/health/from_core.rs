@@ -51,6 +51,7 @@ pub fn observations(
     let mut peers: SmallMap<_, proto::PeerLag> = SmallMap::new();
     for ReplicaLag { peer, partition, is_missed } in lag {
         let lag = peers.entry(peer).or_default();
+        // A peer has either missed a write for certain, or is unverified: it has yet to be compared with this node.
         let list = match (is_missed, partition.holds_registers()) {
             (true, true) => &mut lag.missed_registers,
             (true, false) => &mut lag.missed_keys,
@@ -81,6 +82,7 @@ pub fn add_control(report: &mut proto::NodeReport, control: &Control, now: Now) 
         replica.rollback_found_ms = control.late_rollback().map(|at| at.0);
     }
     let status = control.healing_status(now);
+    // A node without a placement knows nothing of healing, except why a join waits.
     let is_known = control.view().is_some() || !status.waiting_joins.is_empty();
     report.healing = is_known.then(|| healing(status));
     report.membership = control.membership_report().map(membership);

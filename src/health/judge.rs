@@ -87,7 +87,8 @@ fn judge_nodes(
         };
         health.clock_skew_ms = node.clock_offset_ms.map(|offset| offset.saturating_sub(median));
         let warning = health.clock_skew_ms.and_then(|ms| skew::warning(ms, view.max_skew_ms));
-        // A skew within `clock.max_skew` is named, but leaves the cluster healthy.
+        // A skew within `clock.max_skew` is named, but leaves the cluster healthy. Its warning is therefore added only
+        // after the other warnings have decided the grade.
         let is_far = health.clock_skew_ms.is_some_and(|ms| ms.unsigned_abs() > view.max_skew_ms);
         if health.grade() == Grade::Fine && (is_far || !health.warnings.is_empty()) {
             health.set_grade(Grade::Impaired);
@@ -177,6 +178,7 @@ fn member(
                 warnings.push(format!("not ready: {}", status.not_ready_because));
             }
             warnings.extend(own_troubles(view.asked(), status));
+            // `judge_nodes` lowers this grade if there is any warning.
             Grade::Fine
         }
     };
@@ -315,7 +317,8 @@ fn verdict(
         1 => "the only node is healthy".to_owned(),
         all => format!("all {all} nodes are healthy"),
     };
-    // What remains is a normal effect of a ring change, if one has just ended.
+    // What remains is a normal effect of a ring change, if one has just ended. The arms that use this have no running
+    // change, hence `false`.
     let settling = if expects_hints(view, false) { Verdict::Changing } else { Verdict::Degraded };
     match (cause, change) {
         (Some(cause), _) if counts.unavailable > 0 => (Verdict::Unavailable, cause),

@@ -88,6 +88,7 @@ impl SpaceLag {
             let partition = partition as usize;
             self.unverified.extend([(at, partition, peer), (peer, partition, at)]);
         }
+        // A claim that the peer has missed a write counts only from a node that can finish a comparison.
         if is_sound(node) {
             self.missed.extend(missed.iter().map(|&it| (peer, it as usize)));
         }

@@ -6,7 +6,8 @@
 use coterie_proto::{ClusterView, MemberStatus, StatusResponse};
 use coterie_protocol::ring::Placement;
 
-/// Why the dead member `name` and those that are being removed may have taken writes alone.
+/// Why the dead member `name` and those that are being removed may have taken writes alone. It does not check that any
+/// member is being removed, so callers do that first.
 pub fn risk(view: &ClusterView, ring: &Placement, name: &str) -> Option<String> {
     // A name that is already removed is no longer listed.
     view.asked().members.iter().find(|member| member.home && member.name == name)?;
@@ -15,6 +16,7 @@ pub fn risk(view: &ClusterView, ring: &Placement, name: &str) -> Option<String> 
     let is_seen = |member: &MemberStatus| member.name == name && member.state != "unknown";
     let has_seen = |status: &&StatusResponse| status.members.iter().any(is_seen);
     let witnesses: Vec<&str> = view.statuses().filter(has_seen).map(|it| &*it.name).collect();
+    // `is_shared` holds if `name` is one of a partition's replicas, and not the only one.
     ring.table.chunks(ring.replicas.max(1).into()).find_map(|replicas| {
         let names = replicas
             .iter()

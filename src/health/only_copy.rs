@@ -7,7 +7,8 @@ use coterie_proto::{ClusterView, MemberStatus, Repair, StatusResponse};
 
 use super::answer::Answer;
 
-/// The reasons why the dead member `name` may hold the only copy of some data.
+/// The reasons why the dead member `name` may hold the only copy of some data. `knows` is the status whose member list
+/// says which nodes must have answered.
 pub fn removal_risks(view: &ClusterView, knows: &StatusResponse, name: &str) -> Vec<String> {
     let others = knows.members.iter().filter(|member| member.home && member.reachable);
     let answers =

@@ -188,6 +188,7 @@ impl Rebuilding {
         let is_rebuilding = !status.rebuilding.is_empty()
             || status.counters.unwrap_or_default().partitions_lost > 0
             || status.repair.as_ref().is_some_and(|repair| repair.rebuilding > 0);
+        // The list in `state` is exact, even if it is empty. The status decides only if there is no such list.
         match state.map(|state| &state.rebuilding) {
             Some(these) if !these.is_empty() => Self::These(
                 these.iter().filter_map(|&it| it.try_into().ok()).map(Partition).collect(),
@@ -298,7 +299,8 @@ impl Reports<'_> {
         };
         let failed_reads = status.counters.unwrap_or_default().store_reads_failed;
         // `fails_reads` means a failure within the last minute, so the node counts as not serving. The counter covers
-        // its whole uptime, and cannot show that reads still fail. It only keeps the node from counting as in sync.
+        // its whole uptime, and cannot show that reads still fail. It is used only without `state`, and then only keeps
+        // the node from counting as in sync.
         let is_unreadable = fails_reads || (state.is_none() && failed_reads > 0);
         let is_placed = shares_placement(asked, status);
         node.is_dependable = is_replica

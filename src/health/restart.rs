@@ -44,6 +44,7 @@ impl Judgement {
             .as_ref()
             .is_some_and(|it| !is_stalled || it.versions() != availability.versions());
         let nodes = availability.nodes();
+        // This only explains to the operator why a remaining node does not count. `short` has already decided.
         let why = |(at, node): (usize, &Node)| {
             let remaining = nodes.iter().filter(|other| !stops(other) && other.takes_requests());
             let cut_off: Vec<&str> =

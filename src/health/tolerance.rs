@@ -13,6 +13,7 @@ pub(super) fn tolerance(view: &ClusterView, availability: &Availability) -> (Str
         return (outage(view, availability, unavailable), false);
     }
     let replicas = availability.replication_factor();
+    // A yes needs spare nodes that have reported. If only assumed ones would make it a yes, the answer is unknown.
     let (quorum, spare) = (majority(replicas), availability.verified_spare_nodes());
     let rule = if availability.needs_two_zones() { ", or only one zone" } else { "" };
     let sentence = match spare {
@@ -56,6 +57,7 @@ fn outage(view: &ClusterView, availability: &Availability, unavailable: u32) -> 
     if others.clone().next().is_some() && !others.any(|member| member.reachable) {
         sentences.push(format!("{} answered, and it reaches no other member.", asked.name));
     }
+    // A replacement or a rebuild shows that some disk is not intact, so the reassurance would mislead.
     if !view.statuses().any(|it| it.is_replacement() || !it.rebuilding.is_empty()) {
         sentences.push("No acknowledged write is lost while the disks are intact.".to_owned());
     }

@@ -1,4 +1,7 @@
 //! How far a change of the ring is, put together from what all members that answer say.
+//!
+//! Each member passes three stages: it acknowledges the new placement version (`ack`), transfers its data (`sync`), and
+//! reads from the new version. A *remedy* tells the operator what to do about a member that holds the change up.
 
 use std::fmt;
 

@@ -1,4 +1,7 @@
 //! The rules for channel names, which the port and scripts share.
+//!
+//! Redis Sentinel announces failovers on channels, and its clients follow them. The port answers as a Sentinel too, so
+//! applications must not publish there.
 
 use super::reply::Error;
 

@@ -42,6 +42,7 @@ struct Machine<'a> {
     /// Those of the keys before the program.
     states: &'a [RegisterState],
     limits: Limits,
+    /// The CPU time of all scripts of the program so far.
     script_time_used: Duration,
     /// `None` once a script has needed more. The program then has no result.
     effort: Option<Effort>,
@@ -135,6 +136,8 @@ impl<'a> Machine<'a> {
             && self.script_time_used <= self.limits.script_time
     }
 
+    /// `Ok(None)` if a watched key has changed. With `needs_order`, a script that publishes fails with `NeedsOrder`,
+    /// because the port cannot keep this block's messages in the order of commits.
     fn run_block(&mut self, block: Block, needs_order: bool) -> Result<Replies, Error> {
         let mut replies = Vec::new();
         match block {
@@ -146,6 +149,7 @@ impl<'a> Machine<'a> {
             }
             _ if self.states.len() > 1 => return Err(Error::refusal("this block takes one key")),
             // Without a tombstone, a key that is created and deleted again could look unchanged.
+            // Version 0 means that the key has no record, so this stores a tombstone to give it a version.
             Block::Watch if self.states[0].changed.0 == 0 => self.keyspace.first().replace(None),
             Block::Watch => {}
             Block::Dump => replies.extend(self.keyspace.first().stored().map(program::dump)),
@@ -241,6 +245,8 @@ impl<'a> Machine<'a> {
         let (time, memory_bytes) = match self.effort {
             Some(Effort::Full { script_bytes }) => (script_time, script_bytes),
             Some(Effort::Quick) => (Effort::SLICE.min(script_time), Effort::QUICK_BYTES),
+            // An inline run holds the worker's lock, and must not start a script. Clearing `effort` discards the
+            // program's result, so this reply is never sent.
             Some(Effort::Inline) | None => {
                 self.effort = None;
                 return Ok((Reply::Null, Vec::new()));

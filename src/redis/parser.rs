@@ -25,6 +25,7 @@ pub struct Parser {
     awaited: usize,
     /// `None` while a request is skipped.
     arguments: Option<Vec<Bytes>>,
+    /// The size of the current request, including what its headers announce but has not arrived yet.
     size: usize,
 }
 
@@ -216,7 +217,7 @@ fn word(rest: &mut &[u8]) -> Option<Bytes> {
     }
 }
 
-/// Parses `input` as it arrives in pieces of this size, up to the first error.
+/// For tests and fuzzing: parses `input` as it arrives in pieces of this size, up to the first error.
 pub fn parse_all(
     input: &[u8],
     piece: usize,

@@ -15,6 +15,9 @@
 //!
 //! Numbers are varints, and byte strings start with their length. A *block* is one command or one
 //! transaction. The messages of its scripts follow its replies, and count as such.
+//!
+//! A *message* is a pub/sub message. A *position* numbers the ordered messages of a connection, so that one that has
+//! been overtaken can be found. The tags 5 to 8 are prefixes: each adds something to the block that follows it.
 
 use std::time::Duration;
 

@@ -37,6 +37,7 @@ impl Support {
             "eval" | "eval_ro" | "evalsha" | "evalsha_ro" => {
                 Self::Conditional("only KEYS of one hash tag, without cmsgpack or struct")
             }
+            // Applications send these, so they must not pass as administrative like the rest of CLIENT.
             "client|caching" | "client|reply" | "client|tracking" => Self::Missing,
             _ if has(SUBCOMMANDS, name) || Command::named(name.as_bytes()).is_some() => Self::Full,
             _ if has(ADMINISTRATIVE, name.split('|').next().unwrap_or(name)) => {

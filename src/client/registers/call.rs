@@ -1,4 +1,7 @@
 //! One register call: attempts at one node after the other, for as long as that is safe.
+//!
+//! A write *is in doubt* once an attempt may have taken effect. A node *turns a call away* if it does nothing at all
+//! for it, as when it is starting or stopping. `Kind` decides what may follow an attempt in doubt.
 
 use std::time::Duration;
 
@@ -201,6 +204,7 @@ impl<'a, S> Call<'a, S> {
         };
         match result {
             Ok(response) => Ok(Answered { response, doubt: doubt.map(conclude) }),
+            // An attempt in doubt outranks a later refusal, which would tell the caller that nothing has changed.
             Err(error) => Err(conclude(doubt.unwrap_or(error))),
         }
     }
@@ -277,6 +281,7 @@ impl<'a, S> Call<'a, S> {
         Sent: Future<Output = Result<Response<R>, Status>>,
     {
         let reading = self.read_clock(node, link, patience).await;
+        // The write has not been sent yet, so a failure here has a known outcome.
         let reading = reading.map_err(|status| Failed::of(status, node, false))?;
         let end = self.until.min(within(patience.saturating_add(self.kind.hold())));
         let start_by = if self.kind.expires() { end } else { self.until };

@@ -1,5 +1,8 @@
 //! The calls of the tools that copy registers: restore and import. The client's throttle repeats them,
-//! even after an unknown outcome.
+//! even after an unknown outcome. The exception is `unload`.
+//!
+//! The *throttle* paces the calls of such a tool, and its *window* bounds their bytes in flight. A restore that takes
+//! several calls *closes* its group meanwhile, so that applications cannot read it half restored.
 
 use bytes::Bytes;
 use coterie_proto::{
@@ -115,7 +118,8 @@ impl Registers {
         self.persist(size, load.outlasts(), || self.load_many(&message)).await
     }
 
-    /// Closes or reopens the group or hash tag of a register, for a restore.
+    /// Closes or reopens the group or hash tag of a register, for a restore. `owner` identifies that restore. Unless it
+    /// is 0, the call fails if another restore has closed the group.
     #[doc(hidden)]
     pub async fn set_closed(&self, name: &Bytes, is_closed: bool, owner: u64) -> Result<(), Error> {
         let message = || RegisterGroupLoadRequest {

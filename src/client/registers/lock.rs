@@ -77,10 +77,13 @@ impl Registers {
                 write.ttl(ttl).when(Condition::Absent).send_as(Kind::Acquire)
             });
             let Outcome { succeeded, register: mut current, .. } = write.await?.response;
+            // When this loop ends, the lock is free again, and the outer loop makes another attempt to take it.
             while let Some(register) = current {
                 if register.value == holder.value {
                     let is_fresh = succeeded && sent.elapsed() < ttl / RENEWALS_PER_TTL;
-                    // An attempt with an unknown outcome may have taken the lock, at an unknown time.
+                    // An attempt with an unknown outcome may have taken the lock, at an unknown time. Then, or if a
+                    // renewal is already due, the lock is renewed before the caller gets it. If that fails, nothing
+                    // releases the lock, and it expires with its TTL.
                     let since =
                         if is_fresh { Some(sent) } else { holder.refresh(&mut wait).await? };
                     let Some(since) = since else { break };
@@ -195,12 +198,14 @@ impl Holder {
             match self.renew(left).await {
                 Ok(Some(sent)) => {
                     since = sent;
+                    // The holder may already have seen the lock as lost, so a late renewal does not revive it.
                     valid_until.send_modify(|until| {
                         if Instant::now() < *until {
                             *until = sent + self.validity();
                         }
                     });
                 }
+                // The lock is gone. `since` lies in the past, so `is_held` turns false at once.
                 Ok(None) => return valid_until.send_modify(|until| *until = since),
                 Err(_) => sleep(RETRY_PAUSE_MAX.min(self.ttl / 20)).await,
             }

@@ -154,7 +154,7 @@ impl Query {
         Ok(self.request.range.unwrap_or_default())
     }
 
-    /// Takes the news that pages of a group may show different instants.
+    /// Fails unless the query accepts pages that may show different instants.
     fn on_change(&self, group: &Group) -> Result<(), Error> {
         if self.request.allow_torn {
             return Ok(());
@@ -303,6 +303,8 @@ impl Items {
             async move { stub.query(request).await }
         });
         let page = answered.await?.response;
+        // The first page has no earlier one in these items to differ from, even if it continues from a token. A failure
+        // comes before the position moves, so the page is not consumed.
         if self.pages > 0 && !page.is_same_instant && !self.has_changed {
             query.on_change(&self.group)?;
             self.has_changed = true;

@@ -1,4 +1,7 @@
 //! What a scan of registers says about the groups that it may not have shown at one instant.
+//!
+//! A node shows a group of several pages at one instant by reading it from a *snapshot*, which can be lost. A restore
+//! that takes several calls *closes* its group until it has finished.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +14,9 @@ use tonic::Status;
 #[derive(Clone, Debug, Default)]
 #[doc(hidden)]
 pub struct GroupReport {
+    /// The groups whose snapshot was lost, or that are closed.
     pub changed: BTreeSet<Bytes>,
-    /// The partitions in which other keys with a hash tag may show half of a transaction.
+    /// The number of partitions in which other keys with a hash tag may show half of a transaction.
     pub split_partitions: u32,
     /// Whether a scan without reports, which is one at ONE, has shown an item.
     pub is_unchecked: bool,
@@ -36,6 +40,7 @@ impl GroupReport {
         makes_reports: bool,
     ) -> Result<(), Status> {
         if !makes_reports {
+            // Register groups exist only in database 0.
             self.is_unchecked |=
                 page.entries.iter().any(|it| it.database == 0 && register_item::is_item(&it.key));
             return Ok(());

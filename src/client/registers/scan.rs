@@ -1,4 +1,7 @@
-//! Lists registers.
+//! Lists registers, from a stream of pages.
+//!
+//! A node can wrap the token of each page in two layers. The inner one lists the partitions that a partial scan has
+//! skipped. The outer one *reports* the groups that the node could not show as of one instant.
 
 use bytes::Bytes;
 use coterie_base::register_item;
@@ -25,12 +28,15 @@ pub struct Scan {
     pub(crate) request: RegisterScanRequest,
     /// The number of a consistency level. 0 is QUORUM.
     pub(crate) consistency: i32,
+    /// If set, the scan settles for the replicas that answer instead of failing, and this collects the partitions that
+    /// it has read incompletely or not at all. Only `FullScan::allow_partial` sets it.
     pub(crate) partial: Option<Partial>,
     stream: Option<Streaming<RegisterScanResponse>>,
     has_ended: bool,
+    /// The reports of the pages so far.
     #[doc(hidden)]
     pub report: GroupReport,
-    /// Whether the node of `stream` reports on groups.
+    /// Whether the node of `stream` reports on groups. No node does at the consistency level ONE.
     gets_reports: bool,
 }
 
@@ -173,6 +179,7 @@ impl Scan {
             expires_ms: (expires_ms != 0).then_some(expires_ms),
         };
         let page = self.next_response().await?;
+        // The report keeps what earlier pages have said, so every later call fails too.
         if self.report.is_torn() && !self.request.allow_torn {
             let (reason, why) = if self.report.has_closed {
                 ("GROUP_RESTORING", "its restore has not finished")
@@ -196,6 +203,9 @@ impl Scan {
             Some(page) => page,
             None => self.open_stream().await?,
         };
+        // Each `on_page` records one layer of the page's token, and replaces the token with what that layer wraps. The
+        // report is the outer layer, so it must come first. Only the bare token tells whether the scan has ended, and
+        // can resume it.
         let reported = self.report.on_page(&mut page, self.gets_reports);
         reported.map_err(|status| Error::from_status(status, "", false))?;
         if let Some(partial) = &self.partial {

@@ -81,6 +81,7 @@ impl Group {
                     Change::Set(value) => Step::set(sort.clone(), value).keep_ttl(),
                     Change::SetWithTtl(value, ttl) => Step::set(sort.clone(), value).ttl(ttl),
                 };
+                // An item that is kept gets the condition too, because `change` may have based its result on it.
                 step.when(Condition::Version(state.as_ref().map_or(0, |it| it.version)))
             };
             let steps: Vec<Step> = sorts.iter().zip(&current).zip(changes).map(step).collect();

@@ -43,6 +43,7 @@ impl Wait {
                 Err(error) => error,
             };
             is_in_doubt |= !error.outcome_is_known();
+            // An error with a reason comes from a node. One without may come from a proxy or another server.
             self.has_contact |= error.is_an_answer() && !error.reason().is_empty();
             if self.has_contact && is_outage(&error) {
                 let pause = PAUSE_MAX.mul_f64(rand::random_range(0.5..1.0));

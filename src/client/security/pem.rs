@@ -50,6 +50,7 @@ impl Roots {
         match roots.cas.iter().map(|ca| ca.certificate.not_after).max() {
             Some(end) if end >= now => Ok(roots),
             Some(end) => Err(Error::new(format!("the CA certificate expired at {}", date(end)))),
+            // `parse` needs a certificate, and leaves out only expired ones, so an empty result means the same.
             None => Err(Error::new("the CA certificate has expired")),
         }
     }

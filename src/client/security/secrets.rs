@@ -122,6 +122,7 @@ fn url_suffix(word: &str) -> Option<usize> {
 /// Whether a word looks like a generated secret: 64 hexadecimal digits, a gossip key with its padding, or long base64
 /// in mixed case. A long word that starts with a slash is taken for a path.
 fn is_random(word: &str, is_padded: bool) -> bool {
+    // About two fifths of random base64 are of each case, so a sixth leaves a wide margin.
     let has_many = |is: fn(&u8) -> bool| word.bytes().filter(is).count() * 6 >= word.len();
     let is_mixed = has_many(u8::is_ascii_uppercase) && has_many(u8::is_ascii_lowercase);
     let is_hex = word.len() == RANDOM_CHARS && word.bytes().all(|byte| byte.is_ascii_hexdigit());

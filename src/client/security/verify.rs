@@ -89,6 +89,7 @@ impl Trust {
         now: UnixTime,
     ) -> Verified<Chain> {
         let chain = Chain::verify(&self.roots, leaf, rest, usage, now)?;
+        // Revocation covers only the leaf. A CA is distrusted by taking its root out of the bundle.
         if self.revoked.contains(&chain.leaf) {
             return Err(CertificateError::Revoked.into());
         }

@@ -13,7 +13,8 @@ use super::error::Error;
 use super::pem::{Root, Roots, algorithms};
 use super::usage::{Usage, Verified, convert};
 
-/// The CAs of the bundle that have signed `leaf` directly and have no name constraints.
+/// The CAs of the bundle that have signed the certificate `der` directly and have no name constraints, which nothing
+/// here checks. `Chain::verify` checks the dates. The intermediates in `rest` only choose the error.
 pub(crate) fn signers(
     roots: &Roots,
     der: &[u8],

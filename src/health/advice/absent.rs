@@ -158,6 +158,7 @@ fn healing(known: &Known<'_>, dead: &NodeName) -> Option<WayOut> {
         !matches!(verdict, HealingVerdict::Blocked(_))
     };
     let purpose = format!("to let healing remove {dead}");
+    // An `after_ms` of 0 means that healing is off, and a `hold_ms` of 0 that it is not on hold.
     let heals_unheld = healing.hold_ms == 0 && would_heal(membership.baseline);
     match healing.after_ms {
         0 => heals_unheld.then(|| way_out::enable_healing().followed_by(&purpose)),
@@ -170,10 +171,13 @@ fn healing(known: &Known<'_>, dead: &NodeName) -> Option<WayOut> {
 /// The form of `coterie remove` that would pass. It accepts a loss wherever there can be one.
 fn removal(known: &Known<'_>, name: &NodeName) -> Option<WayOut> {
     let Known { situation, view, .. } = known;
+    // The first flag is `accept_loss`. A removal that fails even with it is no way out, and one that fails only without
+    // it is risky. The second flag would skip the check that the remaining members can form a ring.
     situation.check_removal(name, true, false).ok()?;
     if situation.removal_outlook(std::slice::from_ref(name)).iter().any(|it| it.is_refused) {
         return None;
     }
+    // With a sloppy quorum, this member and one that is already being removed may hold a write's only copies.
     let may_have_hints = || {
         !situation.removed.is_empty()
             && lost_hints::risk(view, situation.newest(), name.as_str()).is_some()
@@ -194,6 +198,7 @@ fn removal(known: &Known<'_>, name: &NodeName) -> Option<WayOut> {
 fn without_majority(known: &Known<'_>, names: &[NodeName]) -> Vec<WayOut> {
     let is_rolled_back =
         |name: &NodeName| known.replacement_of(name) == Some(NotReadyCause::NeedsRollbackConsent);
+    // A name is claimed if a replacement runs under it, which shows that its old node ID is gone.
     let (claimed, silent): (Vec<_>, Vec<_>) =
         names.iter().cloned().partition(|it| known.replacement_of(it).is_some());
     let resumption = if !names.iter().any(is_rolled_back) {

@@ -33,6 +33,7 @@ impl Waiting {
         let (mut change, mut manual) = (Change::default(), Vec::new());
         for (name, node, own) in known.reported() {
             let by_itself = own.joins_by_itself();
+            // A node that returns after its removal may have to deliver its old writes before it joins.
             let is_held = own.returned.as_ref().is_some_and(|it| it.holds_join);
             let is_outside = node.member().reachable && !known.ring.members().contains(&name);
             if let Some(by_itself) = by_itself.filter(|_| is_outside && !is_held) {
@@ -54,6 +55,8 @@ impl Waiting {
     fn way_in(&self, situation: &Situation) -> Option<WayOut> {
         let names = |it: &Change| it.joins.iter().map(|it| it.name.clone()).collect::<Vec<_>>();
         // A command would compete with an automatic join.
+        // The number of live versions is limited. An automatic join must leave `SPARE_VERSIONS` of them free, and a
+        // command may use them all.
         if !self.automatic.joins.is_empty() && situation.allows(&self.automatic, SPARE_VERSIONS) {
             return Some(way_out::wait_for_joins(&names(&self.automatic)));
         }

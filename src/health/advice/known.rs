@@ -33,6 +33,7 @@ impl<'a> Known<'a> {
         }
         let members = ring.members().into_iter().cloned();
         let (removed, mut down): (Vec<_>, Vec<_>) = members.partition(|name| ring.is_removed(name));
+        // At this point `down` has all members that are not being removed. Only the unreachable ones stay.
         down.retain(|name| !is_reachable(view, ring, name));
         let live = ring.live().iter().map(|it| it.placement.clone()).collect();
         let situation = Situation {

@@ -65,18 +65,21 @@ pub(crate) fn for_change(
         let settled = it.settled();
         settled.after(change).is_ok_and(|next| refused(settled.outlook(next.newest())).is_empty())
     };
+    // No ring change ends while a member is down, so new nodes could not make room then.
     let may_grow = !needy.is_empty() && known.situation.down.is_empty() && change.joins.is_empty();
     let growth = may_grow.then(|| growth::grow(known, &needy, &change.leaves, &passes)).flatten();
     let ways = growth.into_iter().chain(way_out::relieve(short)).collect();
     Advice::new(Problem::DiskSpace, "To make room for the change".to_owned(), ways)
 }
 
-/// What would let healing remove the member `lost`, which `guard` forbids in a stable ring.
+/// What would let healing remove the member `lost` if it failed, which `guard` forbids in a stable ring. Such a member
+/// is an *exposure*.
 pub(crate) fn for_exposure(known: &Known<'_>, lost: &NodeName, guard: &Guard) -> Option<Advice> {
     let lost = std::slice::from_ref(lost);
     let heals = |it: &Situation| {
         let settled = it.settled();
         let baseline = (known.membership.baseline as usize).max(settled.newest().members.len());
+        // A guard about space is settled by room alone. Any other also needs a ring that healing accepts.
         let is_about_space = matches!(guard, Guard::WouldFill(_));
         (is_about_space || check_ring(&settled.live, &lost[0], baseline).is_ok())
             && settled.room_without(lost) == Room::Ample

@@ -60,6 +60,7 @@ pub fn assess(view: &ClusterView, ring: Option<&View>) -> Capacity {
 fn advise(capacity: &mut Capacity, known: &Known<'_>) {
     let situation = &known.situation;
     capacity.receivers_low_on_space = situation.low_receivers().map(ToString::to_string).collect();
+    // Each change adds a live version, and their number is limited. That matters only while one is stalled.
     let spare = narrow(LIVE_MAX.saturating_sub(situation.live.len()));
     capacity.further_changes = capacity.is_stalled().then_some(spare);
     for name in situation.down.iter().take(REMOVALS_MAX) {
@@ -73,6 +74,7 @@ fn advise(capacity: &mut Capacity, known: &Known<'_>) {
     // The advice says to wait for a dead member only if healing will remove it.
     let is_healing = ways.any(|it| it.act() == Act::Wait && it.nodes.iter().any(is_dead));
     capacity.is_healing = is_healing;
+    // An exposure is defined only for a stable ring.
     if situation.is_changing() {
         return;
     }

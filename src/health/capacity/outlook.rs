@@ -68,6 +68,7 @@ fn disk(outlook: &Outlook) -> DiskOutlook {
 /// The known nodes that may receive data in the change to `next`, but have not reported their disks.
 fn unchecked(Known { view, situation, .. }: &Known<'_>, next: &Placement) -> Vec<String> {
     let is_known = |name: &NodeName| view.asked().members.iter().any(|it| it.name == name.as_str());
+    // If a member leaves or the replication factor falls, even members that gain no partition may receive data.
     let to_all =
         situation.sends_to_all() || sends_to_all([&**situation.newest(), next].into_iter());
     receivers(&situation.reads, next, to_all)
@@ -88,6 +89,7 @@ fn change(asked: &RingChange, nodes: &[MemberStatus]) -> Option<Change> {
         replicas: Some(u8::try_from(asked.replicas).ok()?).filter(|&it| it > 0),
     };
     for joining in &asked.joins {
+        // A weight of 0 means that the node has not been discovered, so its zone and weight are unknown.
         let own = nodes.iter().rfind(|it| it.name == *joining && it.weight > 0);
         change.add_join(name(joining)?, own.map(|it| (it.zone.as_str(), it.weight)));
     }

@@ -52,6 +52,8 @@ impl Downtime {
             let Some(seen) = members.find(|it| it.name == *name && it.node_id == *node_id) else {
                 continue;
             };
+            // One observer that has not declared it down is enough for it to have no downtime. An observer that has
+            // never seen it has missed it for its whole uptime.
             let (ms, is_lower_bound) = match state(&seen.state) {
                 MemberState::Alive | MemberState::Suspect => return None,
                 MemberState::Down => {
@@ -129,6 +131,7 @@ pub(super) fn timeline(view: &ClusterView) -> Vec<TimelineEntry> {
         let same = recent
             .take_while(|entry| event.at_ms - entry.event.at_ms <= SAME_EVENT_MS)
             .find(|entry| entry.event.member == event.member && entry.event.kind == event.kind);
+        // A node does not see one event twice, so its second report starts a new entry.
         match same.filter(|entry| !entry.seen_by.contains(observer)) {
             Some(entry) => entry.seen_by.push(observer.clone()),
             None => entries.push(TimelineEntry { event, seen_by: vec![observer.clone()] }),

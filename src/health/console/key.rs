@@ -56,12 +56,15 @@ impl Read {
         let writes = copies.iter().filter_map(|held| held.writes());
         let merged = writes.fold(Writes::default(), |sum, one| sum.merge(one));
 
+        // The copies here lack their values, so only a replica that stores the merged record can tell of a conflict.
+        // Fewer than two siblings are never one.
         let mut own = replicas.clone().filter_map(|own| record(&own.held));
         let conflict = own.find(|it| it.writes == merged).map(|it| it.in_conflict);
         let conflict = conflict.or((merged.siblings().len() < 2).then_some(false));
 
         let all = replicas.map(|own| &own.held).chain(findings.elsewhere.iter().map(|it| &it.held));
         let stored = all.filter_map(record).flat_map(|record| &record.siblings);
+        // A Get skips a write if any copy has it as a tombstone, as expired, or as hidden by a later write.
         let is_readable = |dot: &Dot| {
             let mut versions = stored.clone().filter(|sibling| sibling.dot == *dot);
             versions.all(|sibling| sibling.kind == "value" && !sibling.hidden)

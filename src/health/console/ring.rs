@@ -131,6 +131,7 @@ impl RingChangeDocument {
         for name in moving.flat_map(|partition| ring.oldest().replica_names(partition)) {
             *by_sender.entry(name).or_default() += 1;
         }
+        // Only members that have reported count, as in `transfers_left`, so that the two figures can be compared.
         by_sender.retain(|name, _| {
             view.ring_member(name.as_str()).is_some_and(|node| node.report.is_some())
         });

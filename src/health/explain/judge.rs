@@ -127,6 +127,7 @@ pub fn judge(findings: &Findings) -> KeyVerdict {
         states.iter().all(|state| matches!(state, CopyState::Current | CopyState::Nothing));
     let agree = all_current && !findings.homes.iter().any(rebuilding);
     let damaged = findings.elsewhere.iter().any(|copy| copy.held == Held::Damaged);
+    // A silent member or a damaged copy might hold the key, so either leaves its absence unproven.
     let nobody = agree && merged.is_empty() && findings.silent.is_empty() && !damaged;
     let sentence = sentence(findings, &states, &merged, agree);
     KeyVerdict { sentence, states, agree, nobody }

@@ -1,4 +1,7 @@
 //! Compares the replicas of one register. The state with the highest stamp is the newest.
+//!
+//! A *stamp* is a Paxos ballot in its high 32 bits, and a sequence number in the others. A replica's *promise* is the
+//! lowest ballot that it accepts in the register's partition.
 
 use coterie_proto::register_replica::Kind;
 use coterie_proto::{InspectRegisterResponse, RegisterReplica};

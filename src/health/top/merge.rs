@@ -92,13 +92,15 @@ fn busiest(
     shown: impl Fn(&TopKey) -> Option<TopKey>,
 ) -> Vec<BusyKey> {
     let all = Sampled::sum(reports.iter().flat_map(|it| it.sampled.iter().cloned()));
-    // Under uniform traffic, the counts are Poisson distributed around their median.
+    // Under uniform traffic, the counts are Poisson distributed around their median. A key stands out from that if it
+    // is four standard deviations above the median, and also at least twice as busy.
     let typical = all.get(all.len() / 2).map_or(0.0, |it| f64::from(it.samples));
     let by_chance = (typical + 4.0 * typical.sqrt()).max(2.0 * typical);
     let stands_out = |it: &&Sampled| {
         let share_min = if f64::from(it.samples) >= by_chance { SHARE_MIN } else { SHARE_ALWAYS };
         it.samples >= SAMPLES_MIN && it.rate() >= share_min * total
     };
+    // The keys that the caller may not read are summed into one row without a name, beyond the limit.
     let (mut rows, mut hidden) = (Vec::new(), BusyKey::default());
     for one in all.iter().filter(stands_out) {
         let mut row = BusyKey { key: shown(&one.key), ..BusyKey::default() };
@@ -123,6 +125,7 @@ fn slow(
     let served = reports.iter().flat_map(|it| &it.served);
     let served: HashMap<u64, _> = served.filter_map(|it| Some((it.call?, &it.request))).collect();
     let mut all: Vec<_> = reports.iter().flat_map(|it| &it.slow).collect();
+    // Requests that the caller may read get the places first. The rows are then ordered by age alone.
     all.sort_by_cached_key(|it| (!is_readable(&it.request.key), it.request.age_ms));
     all.truncate(limit);
     all.cold_sort_by_key(|it| it.request.age_ms);

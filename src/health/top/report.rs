@@ -24,7 +24,7 @@ pub struct NodeTop {
     pub sampled: Vec<Sampled>,
     #[prost(message, repeated, tag = "3")]
     pub largest: Vec<LargeKey>,
-    /// Whether it has measured every candidate that matters.
+    /// Whether it has measured the size of every key that may belong in `largest`.
     #[prost(bool, tag = "4")]
     pub is_measured: bool,
     #[prost(message, repeated, tag = "5")]
@@ -34,6 +34,7 @@ pub struct NodeTop {
     pub served: Vec<Slow>,
     #[prost(uint64, tag = "7")]
     pub slow_threshold_micros: u64,
+    /// Of the requests that name no key, such as scans and pings.
     #[prost(double, tag = "8")]
     pub keyless_per_second: f64,
 }

@@ -20,7 +20,7 @@ use super::subject::Subject;
 
 /// Well above an fsync, and below the replica timeout.
 pub const THRESHOLD_MICROS: u64 = 50_000;
-/// A forwarded register write that needs a takeover makes this many round trips.
+/// A forwarded register write makes this many round trips if its replica must first become the Paxos proposer.
 const ROUND_TRIPS: u64 = 4;
 const KEPT_MAX: usize = 128;
 const KEPT_FOR: Duration = Duration::from_secs(600);

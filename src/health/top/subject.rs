@@ -31,6 +31,7 @@ impl Subject {
             TopKey::new(kind, Bytes::copy_from_slice(name), database)
         };
         match self {
+            // `TopKey` has no kind for a request without a key, a pattern or a channel. The scope tells them apart.
             Self::None => (named(Kind::Register, b"", 0), Scope::None),
             Self::Key(key) => {
                 (keys::of_stored(false, &key[..key.len().min(KEY_BYTES_MAX)]), Scope::Key)

@@ -24,6 +24,7 @@ const SAMPLES_PER_SECOND: u64 = 256;
 pub struct Traffic {
     start: Instant,
     seed: u64,
+    /// A ring of `WINDOW_SECONDS` whole seconds and the current one.
     seconds: [Second; 11],
 }
 

@@ -64,7 +64,8 @@ impl Collection {
         self.pages.last().map_or(0, |page| page.offset + page.bytes.len())
     }
 
-    /// One page is cheap to decode. Pages that removals have shrunk are merged only by decoding.
+    /// One page is cheap to decode. Only decoding merges the pages that removals have shrunk, so a collection whose
+    /// pages average less than a quarter of `PAGE_BYTES` is not cached either.
     pub(super) fn is_worth_caching(&self) -> bool {
         (2..=4 * self.size() / PAGE_BYTES).contains(&self.pages.len())
     }
@@ -121,6 +122,7 @@ impl Collection {
         let (mut spans, mut done) = (spans.into_iter().peekable(), 0);
         for Page { indexes, offset, bytes } in old {
             let end = offset + bytes.len();
+            // The last page also takes the insertions at the very end, which start after all of its bytes.
             let is_here = |span: &Range<usize>| span.start < end || end == size;
             if done <= offset && !spans.peek().is_some_and(|it| is_here(&it.0)) {
                 self.push(bytes, indexes.len());
@@ -146,6 +148,7 @@ impl Collection {
         while take_item(&mut rest, self.has_pairs).is_some() {
             count += 1;
             let taken = stored.len() - rest.len();
+            // A page ends only where the rest fills a page too, so that no small page is left over.
             if rest.is_empty() || taken.min(rest.len()) >= PAGE_BYTES {
                 self.push(to_page(&stored[..taken]), count);
                 (stored, count) = (rest, 0);

@@ -154,7 +154,8 @@ impl KeyEntry {
         Some(signed(value.expiry?.0.saturating_sub(value.margin_ms.into())))
     }
 
-    /// An expiry in the past, or a TTL that is not positive, deletes the key.
+    /// An expiry in the past, or a TTL that is not positive, deletes the key. `expiry` is always in Unix milliseconds.
+    /// `is_absolute` says that the client gave a point in time, which the core must not postpone, and not a TTL.
     pub(super) fn set_expiry(&mut self, expiry: Option<i64>, is_absolute: bool) {
         self.origin = if is_absolute { ExpiryOrigin::Fixed } else { ExpiryOrigin::NewTtl };
         let now = if is_absolute { self.time.earliest } else { self.time.latest };
@@ -217,6 +218,7 @@ impl KeyEntry {
         let mut sorted = BTreeMap::new();
         items.into_iter().for_each(|item| _ = sorted.insert(&item[0][..], item));
         let edits = sorted.into_iter().map(|(name, item)| (all.find(name), item));
+        // An empty range means a new name. A member that a set already has needs no edit.
         let edits: Vec<Edit<'_>> = edits.filter(|it| kind.has_pairs() || it.0.is_empty()).collect();
         self.edit(kind, &edits)?;
         Ok(edits.iter().filter(|it| it.0.is_empty()).count())
@@ -253,6 +255,7 @@ impl KeyEntry {
             self.collection = None;
             self.delete();
         } else if result.is_ok() {
+            // The empty bytes mark the stored form as outdated, so that `stored` encodes the collection again.
             self.value.get_or_insert(empty(kind)).bytes = Bytes::new();
             self.is_changed = true;
         }

@@ -11,6 +11,7 @@ pub(super) const NOT_A_FLOAT: Error = Error::fixed("value is not a valid float")
 const TEXT_BYTES_MAX: usize = 5119;
 /// Below the smallest subnormal number: one bit for the half, and one for any remainder.
 const GUARD_BITS: u64 = 2;
+/// The smallest subnormal `long double` is 2^-16445, and every finite one is below 2^16384.
 const FRACTION_BITS: u64 = 16_445 + GUARD_BITS;
 const INTEGER_BITS: u64 = 16_384;
 
@@ -48,6 +49,7 @@ impl Float {
         let dividend = (digits * base.pow(up)) << FRACTION_BITS;
         let divisor = base.pow(down + u32::try_from(fraction.len()).ok()? * per_digit);
         let mut quotient = &dividend / &divisor;
+        // The lowest guard bit records a remainder, so that a number just above a half is not rounded as a tie.
         if &quotient * divisor != dividend {
             quotient.set_bit(0, true);
         }

@@ -48,6 +48,7 @@ pub(crate) fn random(entry: &mut KeyEntry, args: &[Bytes], kind: Kind) -> Outcom
         [_, word] if is(word, if kind == Kind::Hash { "withvalues" } else { "withscores" }) => true,
         _ => return Err(SYNTAX),
     };
+    // With values, the reply has twice as many elements, and that number must fit an `i64`.
     if with_values && count as u64 >= 1 << 62 {
         return Err(Error::fixed("value is out of range"));
     }

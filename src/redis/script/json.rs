@@ -134,6 +134,7 @@ impl Encoder<'_> {
             let Value::Integer(key @ 1..) = pair?.0 else { return Ok(0) };
             (highest, count) = (key.max(highest), count + 1);
         }
+        // These are cjson's default bounds for a sparse array, whose holes would each be encoded as `null`.
         if highest > 10 && highest > 2 * count {
             return Err(cannot_encode("table", "excessively sparse array"));
         }

@@ -141,7 +141,7 @@ impl Machine {
     pub(super) fn run(&mut self, call: Call) -> (Result<(Reply, Running), Error>, Duration) {
         let started = cpu_time();
         let result = self.call(call);
-        // Compiling needs no limit, because that of the source bounds it.
+        // A limit of 0 means none. The next script is compiled without one, because `SOURCE_BYTES_MAX` bounds that.
         let _ = self.lua.set_memory_limit(0);
         (result, cpu_time().saturating_sub(started))
     }

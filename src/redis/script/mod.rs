@@ -29,7 +29,8 @@ use super::commands::{KeyEntry, Keyspace};
 use super::reply::{Error, Reply};
 use super::table::script_keys;
 
-/// Runs `EVAL source count key... argument...`. Also returns the CPU time that it took.
+/// Runs `EVAL source count key... argument...`. Also returns the CPU time that it took, or `Duration::MAX` if its
+/// thread did not answer and was left running.
 pub(super) fn run(
     keyspace: &mut Keyspace,
     args: Vec<Bytes>,
@@ -40,6 +41,7 @@ pub(super) fn run(
     for name in script_keys(&args).unwrap_or_default() {
         let _ = keyspace.entry(name).and_then(KeyEntry::decode);
     }
+    // The script works on a copy, which replaces the keys only if it is not refused.
     let call = Call { keyspace: keyspace.clone(), args, allowance };
     match with_machine(|machine| machine.run(call)) {
         Ok(Some((Ok((reply, ended)), took))) => {

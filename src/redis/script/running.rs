@@ -141,6 +141,7 @@ impl Running {
     }
 }
 
+/// WAIT and WAITAOF are in the table for connections only. In a script they get a refusal, which cannot be caught.
 fn find(name: &[u8]) -> Result<&'static Command, Error> {
     let command = Command::named(name).ok_or_else(|| unavailable(name))?;
     let is_wait = matches!(command.run, Run::Connection(ConnectionCommand::Wait));
