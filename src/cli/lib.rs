@@ -114,6 +114,7 @@ enum Command {
 ///
 /// `commit` labels this build in `--version` and in the status of a node.
 pub fn main(commit: &'static str) -> ExitCode {
+    // Huge pages stay off unless `serve` finds that the node's memory budget is large enough for them.
     coterie_node::config::budget::allocator::start_small();
     COMMIT.get_or_init(|| commit);
     let words: Vec<OsString> = std::env::args_os().collect();
@@ -183,7 +184,8 @@ fn suggest_command(mut error: clap::Error) -> clap::Error {
 }
 
 fn run(cli: Cli) -> anyhow::Result<ExitCode> {
-    // The command that `register lock` runs keeps the user's umask.
+    // Files that a command creates are private to the user. `register` is exempt, because the commands that it runs
+    // would inherit that umask.
     if !matches!(cli.command, Command::Register(_)) {
         coterie_base::files::private::set_umask();
     }

@@ -57,7 +57,8 @@ impl ConflictDocument {
 }
 
 impl Conflicts {
-    /// A list of names is right whichever value wins, so only a concurrent delete counts there.
+    /// A listing of only keys is right whichever value wins, so there a conflict counts only if a delete is among the
+    /// siblings.
     pub(crate) fn add(&mut self, conflict: Option<&Conflict>, keys_only: bool) {
         self.0 += u64::from(conflict.is_some_and(|it| it.deleted || !keys_only));
     }

@@ -340,6 +340,9 @@ impl Common {
 }
 
 impl Write {
+    /// The options of a write, and its request ID. With `--context-from-get`, it first reads the key. Unless
+    /// `is_delete`, the write then keeps the expiry that was read, and `--allow-stale` lets it go on after a failed
+    /// read.
     async fn options(
         &self,
         client: &Client,
@@ -392,6 +395,8 @@ impl Write {
             };
             anyhow::Error::from(error).context(Tried { message, request_id: id })
         })?;
+        // A write is unchecked if no majority has confirmed that it replaces every earlier value, as on a sloppy
+        // quorum.
         if written.receipt.unchecked {
             term::note(UNCHECKED_WARNING);
         }

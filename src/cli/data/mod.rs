@@ -3,6 +3,10 @@
 //! There are two key spaces. One has the ordinary keys, and *groups* of *items* that are ordered by a *sort key*. The
 //! other has the *registers*, which are linearizable and include all Redis keys, and the *register groups*. An item is
 //! stored under one key that encodes its group and its sort key.
+//!
+//! A read returns a *context*, and a write with that context replaces only the values that the read saw. A *plain
+//! write* has none. Concurrent values are *siblings*. Among plain writes the latest wins, but a key whose siblings
+//! differ after a write with a context is in *conflict*.
 
 pub(crate) mod conflict;
 pub(crate) mod delete_prefix;

@@ -166,6 +166,7 @@ pub async fn scan(args: ScanArgs) -> anyhow::Result<Exit> {
     let mut out = BufWriter::with_capacity(1 << 16, term::Escaping::new(out.lock()));
     let listing = Listing { printer, groups, limit };
     let (shown, page_token) = run(&mut scan, listing, &mut out, bar).await?;
+    // The note on the other key space checks only the prefix, so it is left out if flags may have narrowed the scan.
     if shown.keys == 0 && args.order.key_order().is_some() {
         return Err(not_found(if groups { "no groups found" } else { "no keys found" }, None));
     } else if shown.keys == 0 {

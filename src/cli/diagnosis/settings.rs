@@ -143,6 +143,8 @@ impl Layers {
     /// Adds `defaults` for the settings that neither the environment nor a flag sets.
     #[must_use]
     pub fn with_defaults(&self, defaults: &[(&str, &str)]) -> Self {
+        // The defaults become the first `--set` flags, which the user's own then override. Flags would also override
+        // the environment, so a setting that it has is left out.
         let defaults = defaults.iter().filter(|(key, _)| !is_in_environment(key));
         let defaults = defaults.map(|(key, value)| format!("{key}={value}"));
         Self { config: self.config.clone(), set: defaults.chain(self.set.clone()).collect() }

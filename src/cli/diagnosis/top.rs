@@ -178,6 +178,7 @@ fn section(title: &str, rows: &Table, if_empty: &str) -> String {
     if rows.is_empty() { format!("{title}: {if_empty}") } else { format!("{title}:\n{rows}") }
 }
 
+/// The table of the largest keys. A scan does not learn their replicas, so it leaves that column out.
 fn sizes(rows: &[LargeKey], with_replicas: bool) -> Table {
     let columns = 4 + usize::from(with_replicas);
     let mut all = table(&["KEY", "KIND", "SIZE", "ITEMS", "REPLICAS"][..columns]);

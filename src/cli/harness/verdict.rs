@@ -5,7 +5,7 @@
 //!   readers:  key, node ─▶ the values that the node showed, siblings included
 //!                              │
 //!                              ▼
-//!              held · absent · lost · phantom
+//!              held · free · lost · phantom
 //! ```
 //!
 //! A key has one writer at a time, and each attempt supersedes the one before.

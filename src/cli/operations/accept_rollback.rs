@@ -1,4 +1,8 @@
 //! `accept-rollback`: ends the wait for a witness, and accepts a rollback that was found late.
+//!
+//! A data directory is *rolled back* if it is an old copy, such as a restored snapshot. A *witness* is a member that
+//! was connected to a node when it stopped, and so can tell. A rollback is *found late* if the node has already served
+//! from that directory.
 
 use clap::Args;
 use coterie_base::text::some_of;
@@ -39,6 +43,7 @@ pub struct AcceptRollbackArgs {
 /// If a node does not answer, or standard output is closed.
 pub async fn accept_rollback(args: AcceptRollbackArgs) -> anyhow::Result<Exit> {
     let client = client(&args.show.target)?;
+    // `ask_any` may call several nodes, so it only chooses one. The command itself goes to that node alone.
     let probe = |client: Client, address: String| async move {
         client.status(&address).await.map(|_| address)
     };

@@ -125,6 +125,8 @@ pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
     if args.list {
         series::list(&args.dir, args.output)?;
     } else if let Some(name) = &args.delete_before {
+        // `older_than` verifies the files of the backup that stays. An intact backup can still be flawed or empty, so
+        // both are checked too before anything is deleted.
         let older = retention::older_than(&args.dir, name)?;
         let kept = Backup::open(&args.dir.join(name))?;
         args.accepted.check(kept.dir(), &Flaws::of(kept.manifest()), "nothing was deleted")?;
@@ -197,7 +199,8 @@ pub(crate) fn print_warnings(manifest: &Manifest) {
     }
 }
 
-/// Identifies the running cluster.
+/// Identifies the running cluster. Retention and restore compare this with a backup's source, to tell whether the
+/// backup is from the same cluster.
 pub(crate) async fn source_of(client: &Client) -> anyhow::Result<Source> {
     let ask = |client: Client, address: String| async move { client.history(&address).await };
     let history = first_contact(async || {

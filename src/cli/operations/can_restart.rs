@@ -1,4 +1,5 @@
-//! `can-restart`: may a node or a zone be stopped now, with nobody refused?
+//! `can-restart`: tells whether a node or a zone can stop now without any partition losing its quorum. A node makes the
+//! decision, and this command only adds the case of a member that healing has removed.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +55,7 @@ struct RestartVerdict {
     keeps_majority: Option<bool>,
     /// The change of the ring that is under way, if one is.
     changing: Option<String>,
-    /// Partitions that would be left without a majority of live, whole copies.
+    /// Partitions that would be left without a majority of live, in-sync replicas.
     short: u32,
     partitions: u32,
     /// Members whose copies do not count, each with why.
@@ -163,6 +164,7 @@ fn print(verdict: &RestartVerdict, ring: &RingResponse) -> anyhow::Result<()> {
     for (name, why) in &verdict.not_counted {
         term::line(format_args!("  {name} {why}"))?;
     }
+    // Waiting helps only if the cause can end: a member that does not count yet, or a ring change.
     let passes = !verdict.not_counted.is_empty() || verdict.changing.is_some();
     if !verdict.can_restart && passes {
         term::line(

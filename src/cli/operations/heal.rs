@@ -1,4 +1,7 @@
 //! `heal`: shows and changes when the cluster removes a member that is down.
+//!
+//! A *hold* suspends healing for a time. In a change of the policy, a delay of zero turns healing off, and a hold of
+//! zero ends the current one.
 
 use std::time::Duration;
 
@@ -55,6 +58,7 @@ pub struct HealArgs {
 /// If no node answers, the cluster does not agree to the change, or standard output is closed.
 pub async fn heal(args: HealArgs) -> anyhow::Result<Exit> {
     let client = client(&args.show.target)?;
+    // `ask_any` may call several nodes, so it only reads. A change goes to the one node that has answered.
     let ask = |client: Client, address: String| async move {
         client.healing(&address, None).await.map(|report| (address, report))
     };
@@ -63,6 +67,8 @@ pub async fn heal(args: HealArgs) -> anyhow::Result<Exit> {
         report = client.healing(&address, Some(change)).await?;
     }
     let mut advice = space::capacity(&client, &address).await.advice;
+    // This keeps the advice on a member that is down, and on problems that leave the cluster working, such as a hold or
+    // a removal that nobody has accepted. `coterie status` shows the rest.
     advice.retain(|it| it.problem() == Problem::Down || it.problem().can_wait());
     exit::told(match args.show.output {
         Output::Json => term::json(&document(&report, &advice)),

@@ -1,4 +1,8 @@
 //! `init`: creates the cluster, once.
+//!
+//! An empty data directory looks like a lost one, so no node can tell that a cluster is new. Before it asks a node to
+//! create one, the command therefore gives an existing cluster time to reach that node, and looks for such a cluster at
+//! the other addresses.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -159,7 +163,8 @@ impl Candidates {
             if member.is_some() {
                 tokio::time::sleep(JOIN_WITHIN).await;
             }
-            // A paused node must not find the request in its socket when it resumes, hours later.
+            // The node must have answered just before `Init` is sent. If it was paused during the waits above, it would
+            // otherwise find the request in its socket when it resumes, perhaps hours later.
             status = client.status(&self.addresses[0]).await?;
         }
         match member.filter(|_| status.cluster_id.is_empty()) {
@@ -204,7 +209,8 @@ impl Candidates {
         }
     }
 
-    /// Whether waiting, or another node, may help.
+    /// Whether waiting, or another node, may help. That includes `Unimplemented`, because another node may run a newer
+    /// release.
     fn may_pass(&self, error: &Error) -> bool {
         if is_not_initial(error) {
             return !self.pinned || self.addresses.len() > 1;

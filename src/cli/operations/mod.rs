@@ -1,4 +1,11 @@
 //! The commands that start, secure, change, repair and back up a cluster.
+//!
+//! A *register* is a linearizable key, in a key space of its own. Registers can change together in a transaction. A
+//! backup is *torn* if it may hold half of one, *incomplete* if it may lack acknowledged writes, and *whole* if it is
+//! neither. A *series* is a directory with one backup in each subdirectory.
+//!
+//! *Healing* is the automatic removal of a member that stays down. In a node's status, `home` marks the members of the
+//! ring, as opposed to nodes that it has only discovered.
 
 pub(crate) mod accept_rollback;
 pub(crate) mod admin_commands;

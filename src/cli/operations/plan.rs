@@ -90,7 +90,9 @@ pub struct PlanDocument<'a> {
     replicas: u32,
     members: u32,
     under_way: bool,
+    /// Joining nodes that the responding node has not discovered.
     unheard: &'a [String],
+    /// Leaving members that are unreachable, and so would make `apply` fail.
     unreachable: &'a [String],
     partitions_moved: u64,
     /// None if there is too little data to tell; then the time is unknown, too.
@@ -200,7 +202,7 @@ impl ChangeArgs {
         Ok(())
     }
 
-    /// As it is asked for.
+    /// The change that the flags describe. A replication factor of 0 leaves it unchanged.
     pub fn change(&self) -> RingChange {
         let weights = self.weight.iter().cloned();
         let zones = self.zone.iter().cloned();
@@ -354,7 +356,7 @@ pub(crate) fn print(plan: &PlanResponse, space: &Space, running: &Capacity) -> a
 }
 
 impl<'a> PlanDocument<'a> {
-    /// Of what a node has answered.
+    /// The document for a node's plan and its estimate of disk use.
     pub(crate) fn new(plan: &'a PlanResponse, space: &Space) -> Self {
         let [before, during, after] = stages(plan);
         let (partitions_moved, bytes_moved) = moved(plan);

@@ -1,4 +1,7 @@
 //! `repair`: reads every key from all its replicas, and waits for registers to catch up.
+//!
+//! The reads trigger read repair. They do not report what they have repaired, so the command takes that number from the
+//! nodes' counters before and after. The nodes repair registers by themselves.
 
 use std::time::{Duration, Instant};
 
@@ -112,6 +115,8 @@ pub async fn repair(args: RepairArgs) -> anyhow::Result<Exit> {
     let mut summary = Summary::default();
     walk(&client, &args, &mut summary).await?;
     let after = rested(&asking).await?;
+    // Failed keys are read again only after the repairs have settled, so that a replica has had time to fetch a copy
+    // that the first read found corrupt.
     let failed = std::mem::take(&mut summary.to_reread);
     for keys in failed.chunks(args.in_flight.into()) {
         read(client.clone(), keys.to_vec())
@@ -223,6 +228,7 @@ async fn counters(client: &Client) -> anyhow::Result<Told> {
     Ok(view.nodes.iter().filter(|node| node.member().home).map(counters).collect())
 }
 
+/// The read repairs that a node has sent, and the corrupt records that it has found on its own disk.
 fn repairs(counters: Counters) -> u64 {
     counters.repairs_sent + counters.records_lost
 }

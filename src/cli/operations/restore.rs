@@ -1,4 +1,7 @@
 //! `restore`: writes a backup to a cluster.
+//!
+//! The whole backup is verified before the cluster is contacted. By default the cluster must be new, because a restore
+//! elsewhere could bring back deleted keys. `--missing-only` and `--overwrite` waive that check.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -139,6 +142,7 @@ enum Space {
 struct Selected {
     selection: Selection,
     entries: u64,
+    /// The largest selected value, and whether any register is selected.
     extremes: Extremes,
     /// Whether it may hold half of a transaction.
     is_torn: bool,
@@ -332,12 +336,13 @@ async fn write(
     keep_tokens_rising(&restore, backup, &extremes, relation, sent_ms).await?;
     let cluster = restore.cluster;
     let restored = run(restore, backup, &extremes, entries, args.output).await?;
+    // The marker is deleted in every mode, because a restore with a flag can finish one that began without.
     marker.end(cluster).await.context("cannot end the restore; run the same command again")?;
     Ok(restored)
 }
 
-/// Raises the cluster's ballots above those of the backup's cluster. A lock's fencing token is a register's version, so
-/// a new holder could otherwise get a lower token than an old one.
+/// Raises the cluster's Paxos ballots, from which register versions derive, above those of the backup's cluster. A
+/// lock's fencing token is a register's version, so a new holder could otherwise get a lower token than an old one.
 async fn keep_tokens_rising(
     restore: &Restore,
     backup: &Backup,
@@ -395,10 +400,12 @@ fn clock_offset_ms(view: &ClusterView, sent_ms: u64, received_ms: u64) -> i64 {
     let clocks = view.nodes.iter().filter_map(|node| Some(node.report.as_ref()?.wall_ms));
     let mut clocks: Vec<u64> = clocks.filter(|&wall_ms| wall_ms > 0).collect();
     clocks.cold_sort();
-    // A later time skips live values, so it takes a majority of all nodes to move the local clock forward.
+    // A later time skips live values, so it takes a majority of all nodes to move the local clock forward: `passed` is
+    // the latest time that such a majority has reached. The median of those that answered can move it back.
     let Some(&median) = clocks.get(clocks.len() / 2) else { return 0 };
     let passed = clocks.iter().rev().nth(view.nodes.len() / 2).copied().unwrap_or(0);
     let wall_ms = sent_ms.clamp(passed, median);
+    // The nodes read their clocks during the call, so a time between its start and its end means no offset.
     wall_ms.cast_signed() - wall_ms.max(sent_ms).min(received_ms).cast_signed()
 }
 

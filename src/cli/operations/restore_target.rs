@@ -30,6 +30,7 @@ pub(crate) async fn require_new(
     let show = |done: u32| progress.show(done.into(), "partitions");
     let holds = compare(restore, status.partitions.try_into()?, backup, show).await;
     progress.finish();
+    // `Holds` says whether the cluster has none of the selected data, some of it, or data that the backup lacks.
     let problem = match (holds?, relation, mark) {
         (Holds::Other(entry), ..) => return Err(other_data(status, &entry)),
         (_, Relation::Same, _) => "the backup was taken from this cluster, so a restore would",
@@ -60,6 +61,8 @@ pub(crate) async fn require_delivered_hints(
 ) -> anyhow::Result<()> {
     let pending = wait_for_hints(client, patience).await?;
     let Some(causes) = pending.causes() else { return Ok(()) };
+    // `hides_writes` means that so many replicas await hints that a quorum read can miss an acknowledged write. With
+    // fewer, only writes that no majority has stored are at risk, so a warning is enough.
     if pending.hides_writes && !accepted.accept_loss {
         let message = format!(
             "{causes}, so a restored value could hide an acknowledged write; nothing was written. \

@@ -1,4 +1,7 @@
 //! `salvage`: makes a backup from the data directories of stopped nodes.
+//!
+//! A first pass, the *survey*, verifies every record and finds the partitions that lack a majority of their copies. The
+//! second pass writes the backup. A *quarantined engine* is old data that a node has kept on disk, but no longer uses.
 
 use std::path::{Component, Path, PathBuf};
 use std::time::Instant;
@@ -110,7 +113,8 @@ fn run(args: &SalvageArgs, salvage: &mut Salvage) -> anyhow::Result<Option<Manif
         let Incomplete { minority, missing } = salvage.incomplete();
         args.accept_loss || (minority.is_empty() && missing.is_empty())
     };
-    // The survey can take long, so a destination that is likely to be refused is tried first.
+    // The survey can take long, so the destination is opened before it if it is likely to be refused, or if
+    // `--accept-loss` makes the backup certain. Otherwise it waits, so that a refused salvage creates nothing.
     let is_occupied =
         args.to.is_file() || args.to.read_dir().is_ok_and(|mut it| it.next().is_some());
     let create = |salvage: &Salvage| Writer::create(&args.to, salvage.origin());

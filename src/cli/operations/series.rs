@@ -48,6 +48,7 @@ pub(crate) fn open(dir: &Path, if_unsure: IfUnsure) -> anyhow::Result<Backup> {
     let mut finished = catalog::members(dir)?;
     finished.retain(Stored::may_be_finished);
     let Some((newest, older)) = finished.split_last() else { return Err(error) };
+    // The newest backup is in doubt if a salvage, or a backup with a name of its own, may have writes that it lacks.
     if_unsure.apply(series::passed_over(dir, newest)?)?;
     term::note(format_args!("using the newest backup, {}", newest.dir.display()));
     for older in older.iter().rev() {
@@ -55,6 +56,7 @@ pub(crate) fn open(dir: &Path, if_unsure: IfUnsure) -> anyhow::Result<Backup> {
         let flaw = flaw.map_or_default(|label| format!(" ({label})"));
         term::note(format_args!("  older: {}{flaw}", older.dir.display()));
     }
+    // After a disaster, a scheduled job may already have backed up the new, empty cluster.
     if_unsure.apply(series::other_cluster(&finished).or_else(|| series::emptied(&finished)))?;
     Backup::open(&newest.dir)
 }

@@ -155,6 +155,7 @@ fn report(error: &anyhow::Error) -> Exit {
 
 impl ServeArgs {
     fn settings(&self) -> anyhow::Result<Config> {
+        // A node that starts waits for the DNS records of its host names. `--check` reports them at once.
         let load = if self.check { Layers::settings } else { Layers::await_settings };
         if self.dev {
             return load(&dev::layers(&self.layers, dev::host()?));
@@ -208,7 +209,7 @@ struct CheckDocument<'a> {
     node: &'a str,
     cluster: &'a str,
     data: &'a Path,
-    /// The disk's id; none if the directory is to be made.
+    /// The node ID in the data directory, or `None` if the directory is new.
     disk: Option<String>,
     client: SocketAddr,
     internal: SocketAddr,
@@ -270,7 +271,8 @@ fn check(settings: &Config, output: Output) -> anyhow::Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// Names each seed that cannot be used now. Fails if none can ever be.
+/// Names each seed that cannot be used now. It fails only if every seed has another IP version than this node, because
+/// other errors, such as a missing DNS record, may pass.
 async fn check_seeds(settings: &Config) -> anyhow::Result<Vec<String>> {
     let (seeds, mut warnings, mut hopeless) = (node::seeds(settings), Vec::new(), 0);
     for seed in &seeds {
@@ -285,7 +287,8 @@ async fn check_seeds(settings: &Config) -> anyhow::Result<Vec<String>> {
     Ok(warnings)
 }
 
-/// The id of the disk in the data directory, if there is one and the node could run on it.
+/// The node ID in the data directory, if there is one. It fails if the node could not run on that directory, which
+/// includes going from enforced security straight to none.
 fn look(settings: &Config) -> Result<Option<NodeId>, Box<dyn std::error::Error + Send + Sync>> {
     let (node, cluster) = (&settings.node, &settings.cluster.name);
     let id = DataDirectory::look(&node.data, &node.name)?;

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use coterie_client::{Error as CallError, ErrorKind};
 
-/// What a process ends with.
+/// What a process ends with. The codes 6 and 7 belong to `register` and `restore`, which define them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     /// It worked.

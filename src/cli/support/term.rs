@@ -111,6 +111,7 @@ pub fn is_watched() -> bool {
 /// A duration as people say it: `850 µs`, `3.4 ms`, `12.3 s`.
 #[must_use]
 pub fn span(duration: Duration) -> String {
+    // The limits are the values that would round up to `100.0 ms` and to `1000 ms`.
     let micros = duration.as_secs_f64() * 1e6;
     if micros < 1e3 {
         format!("{micros:.0} µs")

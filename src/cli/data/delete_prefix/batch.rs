@@ -37,7 +37,8 @@ pub(super) async fn delete(
     }
 }
 
-/// An unknown outcome matters most, and `false` sorts first.
+/// The error to report. One with an unknown outcome comes first, because the caller takes a known outcome to mean that
+/// nothing else was deleted.
 fn worst<T>(results: Vec<Result<T, Error>>) -> Result<(), Error> {
     let errors = results.into_iter().filter_map(Result::err);
     errors.min_by_key(Error::outcome_is_known).map_or(Ok(()), Err)
@@ -47,7 +48,8 @@ fn worst<T>(results: Vec<Result<T, Error>>) -> Result<(), Error> {
 async fn delete_register(registers: &Registers, entry: &Seen) -> Result<bool, Error> {
     let delete = || registers.delete(entry.key.clone()).when(Condition::Version(entry.version));
     let outcome = match delete().await {
-        // A second delete that is answered settles the first.
+        // The condition on the version makes a second delete harmless, and its answer shows what became of the
+        // register.
         Err(unknown) if !unknown.outcome_is_known() => delete().await.map_err(|_| unknown)?,
         result => result?,
     };

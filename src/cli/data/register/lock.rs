@@ -1,4 +1,8 @@
 //! `register lock`: runs a command while it holds a lock.
+//!
+//! A lock is a register with a TTL, which the client renews. The command runs under a supervisor process, and gets
+//! SIGTERM shortly before a lock that could not be renewed expires. Whatever still runs is killed before the lock is
+//! released.
 
 use std::io::IsTerminal as _;
 use std::process::{ExitCode, ExitStatus};

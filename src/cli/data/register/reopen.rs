@@ -1,4 +1,7 @@
 //! `register reopen`: ends the closure of a register group or hash tag that an interrupted restore has left behind.
+//!
+//! A restore *closes* a large group while it writes it in several steps, so that clients do not see a mixture of saved
+//! and other items.
 
 use std::process::ExitCode;
 

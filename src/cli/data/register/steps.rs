@@ -30,7 +30,7 @@ const OPS: &str =
 /// A step, and what the output needs to know about it.
 #[derive(Debug)]
 pub(super) struct ParsedStep {
-    /// For a step on a range, its `op`.
+    /// The item's sort key. A step on a range has none, so its `op` labels it in the output instead.
     pub(super) sort: Bytes,
     pub(super) is_on_range: bool,
     /// `None` for a get, and for a condition on a range.

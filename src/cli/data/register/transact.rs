@@ -123,6 +123,7 @@ fn print(steps: &[ParsedStep], outcome: &TransactionOutcome) -> io::Result<()> {
             (false, true) => "failed",
             (false, false) => "skipped",
         };
+        // A range has no version, so its line has the number of deleted items in that column.
         let version = if step.is_on_range {
             result.deleted_items
         } else {

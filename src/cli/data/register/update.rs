@@ -55,6 +55,8 @@ async fn filter(current: Option<&Register>, args: &UpdateArgs) -> anyhow::Result
     tokio::spawn(async move { drop(stdin.write_all(&input).await) }.boxed());
     let mut output = Vec::new();
     let unreadable = || format!("cannot read the output of {name}");
+    // The cluster's limit costs a round trip, so it is fetched only if the output exceeds a small size. One byte beyond
+    // a limit is read, to show that the output exceeds it.
     let mut stdout = stdout.take(value::SMALL_BYTES + 1);
     stdout.read_to_end(&mut output).await.with_context(unreadable)?;
     if stdout.limit() == 0 {

@@ -1,4 +1,7 @@
 //! `--registers`: turns keys into registers, and the items of groups into those of register groups.
+//!
+//! A *counter* is a column with `--column-type NAME=counter`. It moves out of its row into a register of its own, named
+//! `ROW/COLUMN`, so that clients can increment it.
 
 use coterie_base::item::item_of;
 use coterie_base::register_item;

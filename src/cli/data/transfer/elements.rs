@@ -1,5 +1,8 @@
 //! Builds the stored form of a collection. It allocates nothing for each element, and stops at the
 //! first one that makes the value too large.
+//!
+//! A *collection* is a Redis hash, set, sorted set or list. Its stored form is its elements in a row, each after its
+//! length. A *name* is a hash's field or a set's member. All but a list are sorted by name.
 
 use coterie_protocol::codec::Write as _;
 use coterie_protocol::model::register::{Kind, Score, element_bytes};

@@ -105,7 +105,7 @@ pub async fn to_file(
     }
 }
 
-/// Writes the content of the file `path`, compressed if its name says so.
+/// Writes the content of the file `path`, compressed if its name says so. It always reports its progress.
 async fn write(
     scan: FullScan,
     form: Form,
@@ -121,7 +121,7 @@ async fn write(
     Ok(summary)
 }
 
-/// Writes every record that the walk shows.
+/// Writes every record that the walk shows. With `bar`, it reports its progress on standard error.
 ///
 /// # Errors
 /// If the walk fails for good, or writing fails.
@@ -172,6 +172,7 @@ pub async fn run(
         progress.finish();
     }
     let report = scan.take_group_report();
+    // Only registers take part in transactions, so an export that has written none cannot hold half of one.
     if summary.registers > 0 {
         summary.changed_groups = report.changed.len() as u64;
         summary.torn = report.warnings();

@@ -19,7 +19,7 @@ pub struct Findings {
     remarks: Remarks,
     /// How the input shows that it lacks a part of its source.
     gaps: Vec<String>,
-    /// Why distinct rows of the source may have got one key, if no repeat needs to show that.
+    /// The first sign that distinct rows of the source get one key, so that all but the last would be lost.
     ambiguous_key: Option<String>,
     /// The first number that was encoded for a sort key, and its encoding.
     encoded_number: Option<[String; 2]>,
@@ -58,7 +58,8 @@ impl Findings {
         self.remarks.notes.push(sentence.into());
     }
 
-    /// Whether the records from the last one on must not be written.
+    /// Whether the records from the last one on must not be written. A gap does not count: the records that the input
+    /// does have are right, so it fails the import only at the end.
     pub fn is_in_doubt(&self) -> bool {
         !self.remarks.errors.is_empty()
             || (self.ambiguous_key.is_some() && !self.options.allow_repeated_keys)

@@ -6,8 +6,9 @@ use serde::Serialize;
 use super::record::Record;
 use super::sink::is_zero;
 
-/// The keys whose last value or version is remembered. It just fills a hash table of 17 MiB. A repeat
-/// of a later key passes for a first record, so the import finds another value in the cluster.
+/// The number of keys whose last value or version is remembered, which is about the most that a hash table of 17 MiB
+/// holds. A repeat of a later key passes for a first record, so the import takes its own earlier write for an existing
+/// value.
 pub const KNOWN_MAX: usize = 900_000;
 
 /// How a record relates to another with the same key.
@@ -24,7 +25,7 @@ pub enum Precedence {
 /// What a record is to those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Occurrence {
-    /// Or a repeat that an input of this size does not reveal.
+    /// No earlier record is known to have its key. Beyond `KNOWN_MAX` keys, it may still be a repeat.
     First,
     /// It has the value of an earlier record, or is meant to replace it.
     Repeat,

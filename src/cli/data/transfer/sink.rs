@@ -116,6 +116,7 @@ impl<W: Write> Sink<W> {
             value: it.value.into(),
             expires_ms: expiry(it.expires_ms),
         };
+        // `entry.all` starts with the latest value, which `entry.value` repeats.
         let record = Record {
             expires_ms: expiry(entry.expires_ms),
             siblings: entry.all.into_iter().skip(1).map(sibling).collect(),
@@ -140,6 +141,7 @@ impl<W: Write> Sink<W> {
     /// If writing fails, the format cannot hold the register, or this build cannot decode it.
     pub fn push_register(&mut self, entry: RegisterEntry) -> io::Result<()> {
         if self.format != Format::Ndjson {
+            // This record is never written. It only names the register in the error.
             let register = Some(Register { database: 0, kind: Kind::String });
             return self.lose(Loss::Registers, &Record { register, ..Record::new(entry.key, "") });
         }

@@ -94,6 +94,8 @@ fn phases(phases: &[Measured]) -> String {
     table.to_string()
 }
 
+/// The faults and their effects. `alone` counts the keys written during the outage: first those that the restarted node
+/// returns correctly at consistency ONE, then all.
 fn happened(outage: &Outage, alone: (u64, u64)) -> String {
     let after = |span: Option<Duration>| match span {
         Some(span) => format!("after {}", term::span(span)),

@@ -20,7 +20,8 @@ pub(super) fn rows(members: &[Row], all: bool) -> (Vec<&Row>, Option<String>) {
     if rows.len() <= ROWS_MAX {
         return (rows, None);
     }
-    // A node that is cut off also puts a warning on every other node. The length puts node-9 before node-10.
+    // A node that is cut off also puts a warning on every other node, so within a grade those with the most warnings
+    // come first. The length of the name puts node-9 before node-10.
     rows.cold_sort_by_key(|it| {
         (it.grade, Reverse(it.troubles.len()), it.note.is_empty(), it.name.len())
     });

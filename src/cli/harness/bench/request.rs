@@ -257,6 +257,7 @@ impl<L: Link> Operation for Requests<L> {
                 data.set_many(link, keys, *consistency).await.map(Done::Wrote)
             }
         };
+        // `Data::set_many` has already counted the writes of a batch.
         match (*batch, &done) {
             (1, Ok(Done::Wrote(keys))) => _ = data.writes.fetch_add(*keys, Relaxed),
             (_, Ok(Done::Read(keys))) => _ = data.reads.fetch_add(*keys, Relaxed),

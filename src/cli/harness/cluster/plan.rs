@@ -71,6 +71,7 @@ impl Plan {
         port: u16,
         durability: Durability,
     ) -> anyhow::Result<Self> {
+        // The highest port that every cluster needs is the last node's admin port, two above its client port.
         let last = u32::from(port) + u32::from(PORT_STEP) * u32::from(nodes.saturating_sub(1)) + 2;
         if nodes == 0 || nodes > NODES_MAX {
             bail!("a local cluster must have 1 to {NODES_MAX} nodes, not {nodes}");
@@ -161,7 +162,8 @@ impl Plan {
         )
     }
 
-    /// The plan, moved to the first ports from its own on, in steps of 100, that are all free.
+    /// Moves the plan to the first range of ports that is free, starting with its own. It tries up to 40 ranges, which
+    /// lie a multiple of 100 apart and do not overlap.
     ///
     /// # Errors
     /// If there are none.

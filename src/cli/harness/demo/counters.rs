@@ -95,6 +95,8 @@ impl Count {
         let unfinished: Vec<_> = unfinished.filter(|(at, _)| *at == counter).collect();
         self.increments += increments;
         self.total += total.as_ref().unwrap_or(&0);
+        // An unfinished increment may or may not have been applied. A total within that range is not wrong, but proves
+        // nothing, so the counter counts as unread.
         let possible = increments..=increments + unfinished.len() as u64;
         match (total, unfinished.first()) {
             (Ok(total), _) if !possible.contains(&total) => {

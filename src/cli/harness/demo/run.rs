@@ -53,6 +53,8 @@ struct Schedule {
 impl Schedule {
     fn of(seconds: u32) -> Self {
         let all = Duration::from_secs(seconds.into());
+        // The kill takes 45% of the time. The pause takes 15%, but at most four deadlines of a plain write, which is
+        // enough for such writes to be retried elsewhere.
         let paused = all.mul_f64(0.15).min(plain::DEADLINE * 4);
         let (resumed, killed) = (paused / 2, all.mul_f64(0.45));
         let healthy = all.saturating_sub(paused + resumed + killed);
@@ -173,7 +175,7 @@ struct Acts<'a> {
 }
 
 impl Acts<'_> {
-    /// Runs the three phases: before, during and after the faults.
+    /// Runs the three phases: before, during and after the faults. Each `begin` of the recorder starts the next one.
     async fn faults(
         &self,
         cluster: &mut Cluster,
@@ -360,7 +362,7 @@ async fn watch(
     (last[0], last[1])
 }
 
-/// The node that is killed, and the node that is paused.
+/// The node that is killed, and the node that is paused. They may be the same, because the faults do not overlap.
 fn targets(seed: u64, nodes: usize) -> [usize; 2] {
     ["victim", "paused"].map(|role| text::below(&mut text::generator(seed, role), nodes))
 }

@@ -9,6 +9,9 @@
 //!
 //! A *tag* names a placement version, as `NUMBER:HASH`. Several versions are *live* while the ring changes, and only
 //! one otherwise. A member's `home` field says whether a live version includes it.
+//!
+//! For a Kubernetes `StatefulSet`, `--and-above` decommissions the *surplus* nodes, whose ordinals a scale-down drops.
+//! `--rejoin` adds those again after a scale-up, because a decommissioned node joins only on command.
 
 mod planned;
 mod rejoin;
@@ -343,6 +346,7 @@ async fn can_leave_stalled_ring(client: &Client, taker: &Taker, nodes: &[MemberS
 /// # Errors
 /// If it is refused, no node takes it, it is not done in time, or standard output is closed.
 pub async fn remove(args: RemoveArgs) -> anyhow::Result<Exit> {
+    // `asking` gives up after a short time, so a check cannot hang on the dead node. `client` waits for a majority.
     let asking = client(&args.show.target)?;
     let (client, taker) = taker(&args.show, &args.name).await?;
     let RemoveArgs { name, force, accept_loss, .. } = &args;
@@ -367,6 +371,7 @@ pub async fn remove(args: RemoveArgs) -> anyhow::Result<Exit> {
              nodes cannot detect that"
         ));
     }
+    // The removed node is dead or cut off, so there is no process whose exit could be awaited.
     let goal = Goal::version(&agreed.tag).without(name, None);
     let command =
         BegunCommand { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
@@ -480,7 +485,8 @@ impl Taker {
     }
 }
 
-/// A member that is ready and is not `leaving`, if there is one; and a client that waits for a majority.
+/// Chooses a member that is ready and is not `leaving`, which is empty if no node leaves. Without one, it keeps the
+/// node that answered first. The client that it returns waits long enough for a majority to agree.
 async fn taker(show: &Show, leaving: &str) -> anyhow::Result<(Client, Taker)> {
     let ask = |client: Client, address: String| async move {
         client.status(&address).await.map(|knows| Taker { address, knows })
@@ -537,7 +543,7 @@ impl BegunCommand<'_> {
     }
 }
 
-/// Whether all that a dead node held is elsewhere, too, as far as the members know.
+/// Checks that all data of a dead node also exists elsewhere, as far as the members know.
 ///
 /// # Errors
 /// If the node holds hints, or some member lacks what the node held, or does not say.

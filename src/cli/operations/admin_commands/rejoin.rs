@@ -1,11 +1,12 @@
-//! The nodes that a larger `StatefulSet` has again, of which some run on decommissioned volumes.
+//! `apply --rejoin`: finds the nodes that need a command to join after a `StatefulSet` has grown again. A new node
+//! joins by itself, but one that starts on the volume of a decommissioned node does not.
 
 use coterie_proto::{ClusterView, MemberStatus, NewZone, RingChange};
 
 /// The node of this name, if it is ready to join and does so only on command.
 pub(super) fn awaiting_command<'a>(view: &'a ClusterView, name: &str) -> Option<&'a MemberStatus> {
     let (node, report) = view.reports().find(|(node, _)| node.member().name == name)?;
-    // It is still freeing the space of its old data.
+    // A returned node holds its join back while it frees the space of its old data.
     let is_held = report.returned.as_ref().is_some_and(|it| it.holds_join);
     (report.joins_by_itself() == Some(false) && !is_held).then(|| node.member())
 }
@@ -30,7 +31,8 @@ pub(super) fn change(view: &ClusterView, names: &[String]) -> Result<RingChange,
             // The first member with a zone would get a replica of every partition.
             change.zones.push(NewZone { name: name.clone(), zone: String::new() });
         } else if !node.zone.is_empty() {
-            // It may have been the only member in its zone.
+            // The node may have been the only member in its zone, and a zone without members is otherwise rejected as a
+            // typo.
             change.new_zones.push(node.zone.clone());
         }
     }

@@ -101,6 +101,7 @@ impl Goal {
     ) -> bool {
         let live = status.change.as_ref().map_or_default(|change| change.live.as_slice());
         let [only] = live else { return false };
+        // An empty tag counts as number 0, so any single live version satisfies it.
         let number = |tag: &str| -> u32 {
             tag.split(':').next().and_then(|number| number.parse().ok()).unwrap_or(0)
         };

@@ -1,13 +1,16 @@
 //! The keys whose value in the cluster is not that of the input, in bounded memory.
 //!
 //! An input can have a key several times, so a later record can settle an earlier difference.
+//!
+//! A key's *identity* is a hash of its name and key space, and a *digest* is a hash of a value. The first keys that
+//! differ are *followed*: they are remembered by identity. Further ones are only counted.
 
 use coterie_base::{ColdSort as _, SmallMap};
 use rustc_hash::FxHashMap;
 
 use crate::data::transfer::record::SourcePosition;
 
-/// The keys that a later record can settle. It just fills a hash table of 17 MiB.
+/// The number of keys that are followed, which is about the most that a hash table of 17 MiB holds.
 const FOLLOWED_MAX: usize = 900_000;
 /// The differences that are described. All are counted.
 const DESCRIBED_MAX: usize = 1_000;

@@ -131,7 +131,7 @@ impl Stored {
     }
 }
 
-/// Reads ordinary keys. The results are in their order.
+/// Reads ordinary keys. The results are in their order. A `strict` read leaves what it returns on a majority.
 pub async fn read_keys(client: &Client, keys: Vec<Bytes>, strict: bool) -> Vec<Found> {
     let options =
         BatchOptions { strict: Some(strict), all_siblings: true, ..BatchOptions::default() };

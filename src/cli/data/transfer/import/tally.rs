@@ -128,11 +128,12 @@ pub struct Tally {
     bytes: AtomicU64,
     pub failed: AtomicU64,
     pub expired: AtomicU64,
+    /// Whether a call to the cluster has failed, as opposed to a line of the input being invalid.
     pub has_failed_request: AtomicBool,
     /// Whether the cluster stayed overloaded for the whole timeout.
     pub overloaded: AtomicBool,
     pub differences: Mutex<Differences>,
-    /// Why existing values could not be read.
+    /// Why existing values could not be read. Once it is set, an overwrite stops reading them.
     pub unchecked: OnceLock<String>,
     failures: Mutex<Vec<(SourcePosition, String)>>,
 }

@@ -13,6 +13,7 @@ use crate::data::transfer::record::Register;
 
 pub async fn keys(client: &Client, tally: &Tally, batch: Vec<Numbered>) {
     let names = batch.iter().map(|it| Bytes::copy_from_slice(&it.record.key)).collect();
+    // The read is not strict (`false`), because no write depends on it.
     for (it, found) in batch.iter().zip(read_keys(client, names, false).await) {
         note(tally, it, found);
     }
@@ -38,6 +39,8 @@ fn note(tally: &Tally, it: &Numbered, found: Found) {
     let may_be_gone = record.is_deletion || record.has_expired(now_ms + EXPIRY_SLACK_MS);
     let missing =
         (stored.is_absent() && !may_be_gone).then(|| "is missing, or has expired".to_owned());
+    // The last record of a key decides, so a match clears an earlier difference. Only an overwrite uses the digest of a
+    // difference, so it is 0 here.
     let mut differences = lock(&tally.differences);
     match missing.or_else(|| stored.difference(record)) {
         None => differences.settle(record.identity()),

@@ -1,10 +1,14 @@
 //! Writes batches of records, and keeps or counts the values that are already there.
 //!
-//! An ordinary key is read first. Unless the import overwrites, the write carries the context of that read,
-//! and yields to a plain write in between. The siblings of a conflict do not yield, or only one would remain.
+//! An ordinary key is read first. Unless the import overwrites, the write carries the context of that read, and
+//! *yields*: a write without a context that comes in between wins, instead of causing a conflict. The siblings of an
+//! imported conflict do not yield, or only one would remain.
 //!
-//! A register is written on the condition that it does not exist, which returns its value if it does. Those of
-//! one hash tag first try that in one call.
+//! A register is written on the condition that it does not exist, which returns its value if it does. Registers with
+//! one hash tag, the text in braces in their names, are first tried together in one transaction.
+//!
+//! A record that the cluster already has counts as written. The two flags of `count_write` say whether the record is a
+//! deletion, and whether it is a register.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -31,11 +35,14 @@ pub async fn keys(client: &Client, tally: &Tally, batch: Vec<Numbered>) {
     let skips_read = !keeps && tally.unchecked.get().is_some();
     let names =
         batch.iter().filter(|_| !skips_read).map(|it| Bytes::copy_from_slice(&it.record.key));
+    // The read is strict if existing values are kept, because a key that already has its value is then not written.
     let mut found = read_keys(client, names.collect(), keeps).await.into_iter();
 
     let now_ms = tally.clock.now_ms();
     let mut writes = Vec::with_capacity(batch.len());
     for mut it in batch {
+        // The record may have waited in the queue. This drops its expired siblings, and turns an expired update into a
+        // deletion, before `admit` judges it.
         it.record = it.record.applied_at(now_ms);
         let found = found.next().unwrap_or_else(|| Ok(Stored::default()));
         match admit(tally, &it, found, now_ms) {
@@ -51,7 +58,8 @@ pub async fn keys(client: &Client, tally: &Tally, batch: Vec<Numbered>) {
     let entries: Vec<SetEntry> =
         writes.iter().map(|(it, context)| oldest(&it.record, context)).collect();
     for ((it, context), mut result) in writes.into_iter().zip(client.set_many(entries).await) {
-        // Only a write of one value shows whether the key has others.
+        // The context of a write is partial if the key has other values, which here means that another client has
+        // written since the read. Only the first write shows that, because the record's own siblings follow it.
         let is_concurrent =
             keeps && result.as_ref().is_ok_and(|it| Context::is_partial(&it.context));
         if it.record.has_siblings()
@@ -112,14 +120,15 @@ pub async fn register(client: &Client, tally: &Tally, mut it: Numbered, register
         let load = Load { version, ..load_of(&it.record, register) };
         let found = match registers.load(&load).await {
             Ok(response) if version.is_some() && !response.succeeded => {
-                // The response has the value only of a string.
+                // The response has the value only of a string, whose type number is 0. Anything else is read.
                 match response.state.filter(|state| !state.value.is_empty()) {
                     Some(state) => Ok(Stored::of_register(&state, 0, tally.clock)),
                     None => read_register(client, tally.clock, &it.record, register).await,
                 }
             }
             Ok(_) => return tally.count_write(it.bytes(), false, true),
-            // The condition needs the read role.
+            // The condition needs the read role, so this denial counts as a failed read, and an overwrite goes on
+            // without it.
             Err(error) if version.is_some() && error.is_denial() => Err(error),
             Err(error) => break error,
         };
@@ -134,12 +143,16 @@ pub async fn register(client: &Client, tally: &Tally, mut it: Numbered, register
     tally.fail_request(&it, &error);
 }
 
+/// Deletes a register. Without `--overwrite`, the delete is conditional on the version that `admit` has accepted, and
+/// the loop starts again if that has changed.
 async fn delete_register(client: &Client, tally: &Tally, it: Numbered, register: Register) {
     let (registers, name) = (client.registers(), Bytes::copy_from_slice(&it.record.key));
     loop {
         let found = read_register(client, tally.clock, &it.record, register).await;
         let Some(stored) = admit(tally, &it, found, tally.clock.now_ms()) else { return };
         let version = (tally.mode == Mode::Keep).then_some(stored.version);
+        // Version 0 means that the register is already absent. `false` says that this is no restore, which alone may
+        // write to a group that a restore has closed.
         let deleted = match version {
             Some(0) => Ok(true),
             _ => registers.unload(&name, version, false).await,
@@ -152,8 +165,8 @@ async fn delete_register(client: &Client, tally: &Tally, it: Numbered, register:
     }
 }
 
-/// Decides on a record, given what its key holds. Returns that if the record is to be written, and counts
-/// the record otherwise.
+/// Decides whether a record may be written, given what its key holds. If so, it returns what the key holds. Otherwise
+/// it counts the record as expired, failed or kept. It also notes each value that an overwrite replaces.
 fn admit(tally: &Tally, it: &Numbered, found: Found, now_ms: u64) -> Option<Stored> {
     let (record, identity) = (&it.record, it.record.identity());
     if record.has_expired(now_ms) {

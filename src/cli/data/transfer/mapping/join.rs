@@ -6,6 +6,8 @@ use crate::data::transfer::record::excerpt;
 pub struct Join {
     parts: Vec<Part>,
     separator: Vec<u8>,
+    /// Whether the name is a sort key. Joined values sort column by column only if all their bytes sort after the
+    /// separator. Other names only need values that do not contain it.
     is_ordered: bool,
 }
 
@@ -14,6 +16,7 @@ struct Part {
     first_width: Option<usize>,
     /// Values of one width cannot be confused with the separator, whatever they hold.
     has_several_widths: bool,
+    /// Whether a value has broken the rule that `is_ordered` selects.
     has_clash: bool,
 }
 

@@ -32,6 +32,7 @@ pub struct Mapping {
 
 impl Mapping {
     pub fn new(options: &InputOptions) -> Self {
+        // Only the sort key is joined with `is_ordered`, because only its order matters.
         let separator = options.separator.as_deref().unwrap_or(SEPARATOR);
         Self {
             key: Join::new(&options.key_column, "key", separator, false),
@@ -93,11 +94,14 @@ impl Mapping {
         place: SourcePosition,
         findings: &mut Findings,
     ) -> Parsed {
+        // A described column that no row has is probably a typo, which `finish` reports.
         let described = || self.options.described_columns().map(str::to_owned).collect();
         let mut unseen: Vec<String> = self.unseen.take().unwrap_or_else(described);
         unseen.retain(|name| self.described(&row, name).is_none());
         self.unseen = Some(unseen);
         self.convert(&mut row)?;
+        // The types are applied first, because they decide how a sort key is encoded. The counters leave the row before
+        // the value is built from it.
         let key = self.key(&row, findings)?;
         let counters = self.take_counters(&mut row);
         let value = match self.value_column() {
@@ -188,6 +192,8 @@ impl Mapping {
             }
             // DynamoDB's export does not name the TTL attribute, which can have any name.
             let is_upcoming = self.dynamodb_now_ms.is_some_and(|it| expiry::is_upcoming(value, it));
+            // If the user has not chosen the value, every other column is a possible loss. Otherwise only a column that
+            // looks like an expiry is, and 0 there means that the row does not expire.
             if self.options.value_column.is_none() && !self.options.value_json {
                 findings.count_ignored(name, text, place);
             } else if is_upcoming || (text != b"0" && is_expiry(name, text)) {

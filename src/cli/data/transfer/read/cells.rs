@@ -70,6 +70,8 @@ impl Decoder {
         let Some(cqlsh) = &mut self.cqlsh else { return self.plain(cell, role, doubts) };
         let (text, is_guess) = cqlsh.decode(cell)?;
         let is_untyped = !self.options.has_type(name);
+        // cqlsh writes null and empty text alike, and a blob as hexadecimal text. Without a declared type, an empty
+        // cell of a minor column is taken for null. In a name or the value, both cases raise a doubt instead.
         if text.is_empty() && is_untyped && role == Role::Other {
             return Ok(Value::Null);
         }

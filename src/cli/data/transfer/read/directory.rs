@@ -77,6 +77,7 @@ impl Records for Directory {
                 ));
             }
             let Some(file) = self.files.next() else {
+                // An earlier gap, such as a missing file, already explains a wrong total.
                 if let Some((expected, found)) = self.in_all.take_mismatch()
                     && findings.gaps().is_empty()
                 {
@@ -97,7 +98,7 @@ impl Records for Directory {
 
     fn precedence(&self) -> Precedence {
         match self.items.precedence() {
-            // That saves remembering the versions.
+            // In files that are in order, the last record of a key is its newest, so no versions need be remembered.
             Precedence::Version(_) if self.is_ordered => Precedence::Last,
             precedence => precedence,
         }

@@ -60,11 +60,14 @@ impl Header {
         };
         let mut candidates = candidates(sample, dialect, &delimiters);
         for (_, rows) in &mut candidates {
+            // A `sep=` line is no row of the table.
             rows.retain(|row| hint.is_none() || row.line > 1);
             // After `sort`, the header of an export stands among its records, and says nothing about them.
             let first = rows.iter().find(|row| row.width() > 1).map(|row| row.line);
             rows.retain(|row| options.header || Some(row.line) == first || !is_tsv_header(row));
         }
+        // A row with every needed name is the surest sign, and also settles the delimiter. Only without one does the
+        // shape of the rows choose the delimiter.
         if options.columns.is_empty() && !options.no_header {
             if let Some(((dialect, rows), at, names)) = find_named(&candidates, options) {
                 check_old_export(sample, &rows[at], options)?;
@@ -80,6 +83,7 @@ impl Header {
         } else {
             (options.columns.clone(), header_of_listed(rows, options)?)
         };
+        // Without a header row, only a `sep=` line, which is line 1, precedes the records.
         let line = row.map_or(hint.is_some().into(), |row| row.line);
         Ok(Self { dialect: *dialect, names, line, escapes: row.and_then(declared_escapes) })
     }
@@ -154,7 +158,7 @@ fn best_fit(candidates: &mut [Candidate], listed: usize) -> anyhow::Result<&Cand
     let splits = |row: &Row| {
         row.fault.is_none() && row.width() > 1 && (listed == 0 || row.width() == listed)
     };
-    // Keys and values often contain a bar, so without known columns it loses to a delimiter that fits.
+    // Keys and values often contain a bar (`|`), so without known columns it loses to a delimiter that fits.
     let splits_all = |rows: &[Row]| {
         rows.iter().any(splits) && rows.iter().all(|it| splits(it) || it.cell(0).starts_with(b"#"))
     };
@@ -256,7 +260,8 @@ fn header_of_listed<'a>(
     Ok(Some(first))
 }
 
-/// The header row of a key and a value that no row names, if the user has announced one.
+/// For a table of two columns in which no row has the needed names: returns the header row if `--header` announces one.
+/// Without that flag or `--no-header`, it refuses a first row that could be a header.
 fn header_of_pairs<'a>(
     rows: &'a [Row],
     dialect: Dialect,
@@ -291,6 +296,7 @@ fn header_of_pairs<'a>(
         ensure!(!is_suspect, "line {line} may be a header row ({cells}); {CHOOSE_HEADER}");
         return Ok(None);
     }
+    // The columns are taken by position, key first, so a header that suggests the opposite order is refused.
     let is_usual = are_usual_names(left, right);
     ensure!(
         !is_named(left, "value")

@@ -36,6 +36,7 @@ impl Json {
     pub fn open(mut input: Input, options: &InputOptions) -> Self {
         let line_end = lines::line_end(&mut input);
         let head = input.head().bytes.trim_ascii();
+        // An array, or a first line that only opens an object, shows that records are not one to a line.
         let by_line = !matches!(head, [b'[', ..] | [b'{'] | [b'{', b'\r', ..]);
         let (place, options) = (SourcePosition::default(), options.clone());
         Self {
@@ -53,6 +54,8 @@ impl Json {
 
     fn decode(&mut self, findings: &mut Findings) -> Parsed {
         let text = without_bom(&self.text);
+        // A mapping cannot describe a register. Such a record is decoded as it is, and raises a doubt, because the
+        // flags that asked for the mapping have no effect on it.
         let skips_mapping = self.mapping.is_some() && ndjson::holds_register(text, &self.options);
         if let Some(mapping) = self.mapping.as_mut().filter(|_| !skips_mapping) {
             let row = ndjson::row(text, &self.options)?;

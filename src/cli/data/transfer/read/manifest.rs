@@ -86,7 +86,9 @@ pub fn find(directory: &Path, findings: &mut Findings) -> anyhow::Result<Listing
     Ok(listing)
 }
 
-/// This directory, the one above `data`, or those below it in the order of their periods.
+/// The directories of the exports to import. That is `directory` itself if it has a manifest, or its parent if it is an
+/// export's `data`. Otherwise it is the exports below it in the order of their periods, or, without any, `directory` as
+/// an export that lacks its manifests.
 fn find_exports(directory: &Path, findings: &mut Findings) -> anyhow::Result<Vec<PathBuf>> {
     let has_manifest =
         |path: &PathBuf| [MANIFEST, SUMMARY].iter().any(|it| path.join(it).is_file());

@@ -36,6 +36,8 @@ pub fn in_order(mut periods: Vec<Period>, findings: &mut Findings) -> Vec<PathBu
     periods.cold_sort();
     let (mut exports, mut reached) = (Vec::new(), None);
     while !periods.is_empty() {
+        // Of the exports that start where the last one ended, the longest sorts last. Without one, the earliest is
+        // taken, and leaves a gap or an overlap.
         let adjoining = periods.iter().rposition(|it| it.start == reached);
         let Period { start, end, export } = periods.remove(adjoining.unwrap_or(0));
         if let Some((reached, start)) =

@@ -131,7 +131,7 @@ impl Reader {
         if record.expires_ms.take_if(|at| *at > self.started_ms + TTL_MS_MAX).is_some() {
             self.findings.count(Doubt::TtlBeyondLimit, self.records.place());
         }
-        // The last record of a key wins even if it has expired.
+        // The last record of a key wins even if it has expired: `applied_at` turns an expired update into a deletion.
         record.is_update |=
             record.has_expired(self.started_ms) && self.occurrences.has_key_of(&record);
         self.row.push_back(record.applied_at(self.started_ms));

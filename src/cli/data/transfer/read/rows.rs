@@ -181,7 +181,8 @@ pub struct Rows<R> {
 impl<R: BufRead> Rows<R> {
     pub fn new(input: R, dialect: Dialect) -> Self {
         let mut parser = Box::new(ReaderBuilder::new().delimiter(dialect.delimiter).build());
-        // The parser strips a byte order mark from its first input, but that is decided earlier.
+        // The parser would strip a byte order mark from its first input, but decoding has already decided on that. An
+        // empty line serves as the first input instead.
         parser.read_field(b"\n", &mut [0]);
         Self { input, dialect, parser, scratch: vec![0; 4096].into(), lines: 0 }
     }
@@ -296,7 +297,8 @@ impl<R: BufRead> Rows<R> {
                 break more;
             }
         };
-        // The parser accepts any quoting, and would drop quotes or swallow the following rows.
+        // The parser accepts any quoting, and would drop quotes or swallow the following rows. A valid quoted cell is
+        // as long as its content with each quote doubled, plus the two quotes around it.
         let cell = &row.text[start..];
         let written_length = || cell.len() as u64 + lines::count(cell, b'"') + 2;
         if quoted && (last != Some(b'"') || length != written_length()) {

@@ -21,8 +21,11 @@ use crate::data::transfer::syntax::{Fields, base64_pairs, dynamodb};
 pub struct DynamoDb {
     objects: Objects,
     mapping: Mapping,
+    /// Whether the flags name the key's attributes. No item can be imported without that.
     names_key: bool,
+    /// Whether the value is the item with its type names, as `--literal` asks.
     keeps_types: bool,
+    /// The end of the latest page of a scan. If the input's last page has a successor, items are missing.
     last_page: Option<PageEnd>,
     precedence: Precedence,
     /// Whether the input has more than changes.
@@ -74,6 +77,7 @@ impl DynamoDb {
         }
         self.has_items |= change.is_none();
         if let Some(Change { keys, image, .. }) = change {
+            // Changes alone may lack a column that a flag describes, so only full items can show that it is a typo.
             if !self.has_items {
                 self.mapping.allow_unseen();
             }

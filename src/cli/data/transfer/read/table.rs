@@ -53,6 +53,7 @@ impl Table {
             ..Dialect::tabs(format != InputFormat::Tsv, lines::line_end(&mut input))
         };
         let header = Header::find(input.sample(), dialect, format, findings);
+        // A read error may have cut the sample short, and is then the real cause.
         let header = header.map_err(|doubt| input.take_error().map_or(doubt, Into::into))?;
         let mut seen = BTreeSet::new();
         if options.value_json
@@ -62,6 +63,8 @@ impl Table {
             bail!("several columns are named {name}; rename them with --columns and --header");
         }
         let mut decoder = Decoder::new(&header, format, options);
+        // A later row may prove how many backslashes stand for one, so the sample is studied before any cell is
+        // decoded.
         if let Some(cqlsh) = &mut decoder.cqlsh {
             for row in first_rows(input.sample(), header.dialect) {
                 (0..row.width()).for_each(|column| cqlsh.learn(cells::written(&row, column)));
@@ -173,13 +176,16 @@ impl Records for Table {
     fn finish(&self, findings: &mut Findings) {
         self.mapping.finish(findings);
         if let Some(cqlsh) = &self.decoder.cqlsh {
-            // Cassandra orders a partition by the types of its clustering columns.
+            // Cassandra orders a partition by the types of its clustering columns. Sorting them as text would change
+            // that order, so what is a warning for other formats is an error here.
             let unordered = std::mem::take(&mut findings.sort_columns).into_sentences();
             unordered.chain(cqlsh.contradiction()).for_each(|it| findings.fail(it));
         }
     }
 }
 
+/// The role of each column. Later assignments override earlier ones, so a name outranks the value, and both outrank
+/// `Other`.
 fn roles(names: &[String], mapping: &Mapping, options: &InputOptions) -> Vec<Role> {
     let names = names.iter().map(String::as_str);
     let mut roles = vec![if options.value_json { Role::Other } else { Role::Unused }; names.len()];

@@ -138,6 +138,7 @@ impl Fetcher {
 
     fn convert(&self, kind: Kind, replies: Vec<Reply>, now_ms: u64) -> io::Result<Found> {
         let [value, ttl] = <[Reply; 2]>::try_from(replies).map_err(|_| malformed())?;
+        // PTTL answers -1 for a key without a TTL, and -2 for one that is gone.
         let expires_ms = match ttl {
             Reply::Integer(-1) => None,
             Reply::Integer(ttl @ 0..) => Some(now_ms + ttl.unsigned_abs()),
@@ -174,6 +175,9 @@ impl Fetcher {
         // The key counts toward MEMORY USAGE too.
         let memory_max = MEMORY_FACTOR * (most + key.len())
             + ELEMENT_OVERHEAD_BYTES * length.min(PIECE_ELEMENTS);
+        // Every element takes at least a byte, so a length above the limit is too large for any type. Without MEMORY
+        // USAGE, a sixteenth of the limit is a guess: it only sizes the round trip, and the reply itself is still
+        // bounded.
         Ok(match (kind, memory) {
             _ if length > most => None,
             (Kind::String, _) => Some(length),

@@ -27,6 +27,7 @@ impl Info {
                 add(name, value);
             }
             let Reply::Array(parts) = reply else { continue };
+            // ROLE has five parts on a replica and three on a master. HELLO has names and values in turn.
             match &parts.iter().map(text).collect::<Vec<_>>()[..] {
                 [role, _, _, link, _] => {
                     add("role", role);
@@ -66,7 +67,8 @@ impl Info {
         matches!(self.get("role"), "slave" | "replica")
     }
 
-    /// Refuses a server that certainly does not hold all keys.
+    /// Refuses a server that certainly does not hold all keys. A replica that has never reached its master reports -1
+    /// as the time since its link went down.
     pub fn check(&self) -> anyhow::Result<()> {
         let modes = ["mode", "redis_mode", "server_mode"].map(|it| self.get(it));
         ensure!(

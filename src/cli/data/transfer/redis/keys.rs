@@ -35,15 +35,18 @@ pub struct Keys {
     database: u8,
     /// `None` once the current database has been scanned.
     cursor: Option<Bytes>,
-    /// The keys of the current page, by how far they have come.
+    /// The keys of the current page, by how far they have come: `retyped` keys have changed their type and must be
+    /// examined again, `wanted` keys await the read of their value, and `results` await the caller.
     retyped: Vec<Bytes>,
     wanted: Vec<Wanted>,
     results: Results,
+    /// How often the current page's keys have been examined again.
     retypes: u8,
     /// It goes before each name, as a Redis library's key prefix does.
     prefix: Vec<u8>,
     skipped: Skipped,
     remarks: Remarks,
+    /// Whether writes to the source during the scan are a note instead of an error.
     allows_changes: bool,
 }
 

@@ -53,6 +53,8 @@ impl Survey {
                 && let Reply::Error(error) = select(connection, number)?
             {
                 let is_past_the_last = error.contains("range") || error.contains("invalid DB");
+                // The refusal marks the end only if some database could be selected, and INFO lists no further one with
+                // keys.
                 if is_past_the_last && !databases.is_empty() && listed.is_empty() {
                     break;
                 }

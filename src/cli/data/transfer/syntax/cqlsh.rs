@@ -53,6 +53,9 @@ impl Unescaper {
             self.is_requoted |= has_spare_quotes;
             return;
         }
+        // Three things are proof. A cell that is valid only with one layer of escapes is from an earlier Python. So is
+        // one with backslashes that is quoted for no other reason. An unquoted cell with four backslashes is from 3.10
+        // or later, because an earlier one would have quoted it.
         let proof = if unescape(text, Backslashes::Four).is_none() {
             unescape(text, Backslashes::Two).map(|_| Backslashes::Two)
         } else if has_spare_quotes && !self.is_requoted && contains(text, br"\\") {

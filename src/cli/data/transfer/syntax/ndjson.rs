@@ -238,6 +238,7 @@ pub fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decoded<'a>,
         sort_key = is_item.then(|| take_sort(&mut fields, sort)).transpose()?;
         take_key(&mut fields, key, sort_key.as_deref())?
     };
+    // The last argument of `take_bytes` is true for a part of a name, which must not be an object or an array.
     let value = match register.filter(|it| it.kind != Kind::String) {
         Some(register) => {
             let (json, is_base64) = take_json(&mut fields, value)?;
@@ -259,7 +260,7 @@ pub fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decoded<'a>,
         fields.take("version")?;
     } else if is_exported {
         doubts.extend(siblings::take(&mut fields, &mut record)?);
-        // The user has chosen to go by the group and the sort key.
+        // An item's encoded key is left over if the user has chosen to go by its group and sort key, and is no loss.
         fields.take("key_b64")?;
     }
     let ignored = fields.into_pairs().filter(|(_, json)| *json != "null");

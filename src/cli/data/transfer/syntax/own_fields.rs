@@ -43,6 +43,7 @@ pub fn take_json<'a>(fields: &mut Fields<'a>, name: &str) -> Result<(&'a str, bo
     }
 }
 
+/// Takes a field as text or base64. With `is_key`, the field is part of a name, and must not be an object or an array.
 pub fn take_bytes(fields: &mut Fields, name: &str, is_key: bool) -> Result<Vec<u8>, LineError> {
     match take_json(fields, name)? {
         (json, false) if is_key && json.starts_with(['{', '[']) => Err(LineError(format!(

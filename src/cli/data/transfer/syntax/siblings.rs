@@ -78,6 +78,7 @@ pub fn take(fields: &mut Fields, record: &mut Record) -> Result<Option<Doubt>, L
                 return Err(LineError(format!("`all` has more than {VALUES_MAX} values")));
             }
             let mut it = Fields::parse(json.as_bytes()).map_err(|_| malformed())?;
+            // A value is no key (`false`), so it may be an object or an array.
             let value = take_bytes(&mut it, "value", false)?;
             record.siblings.push(Sibling { value, expires_ms: expiry(it.take("expires_ms")?)? });
         }

@@ -85,6 +85,7 @@ impl Oracle {
     pub fn read(&mut self, key: &Bytes, found: Option<&Bytes>, time: ReadTime) {
         let Some(writes) = self.writes.get(key) else { return };
         self.tally.reads += 1;
+        // The last acknowledged write decides. A key without one was promised nothing, so its reads are not judged.
         let last = writes.iter().rposition(|write| write.reply != Reply::Unknown);
         let Some(last) = last else { return };
         // A later write with an unknown outcome may have been applied, so its result is allowed too.
