@@ -5,6 +5,7 @@ use std::io::{self, BufWriter, Write as _};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use bytes::Bytes;
 use clap::Args;
 use coterie_client::{Client, Entry, Item, Options, Query};
 use serde_json::json;
@@ -14,7 +15,7 @@ use super::namesakes::{Holder, Intent, Sought, not_found};
 use super::range::{Bound, Paging, SortRange, print_count};
 use super::scan::{Printer, ScanOutput, Shown, note_page_token};
 use crate::support::args::{Consistency, Target};
-use crate::support::exit::{Coded, Exit};
+use crate::support::exit::Exit;
 use crate::support::term::Output;
 use crate::support::{args, term};
 
@@ -109,7 +110,7 @@ pub async fn query(args: QueryArgs) -> anyhow::Result<Exit> {
     let sought = args.common.sought(&args.group, Intent::Read);
     let failed = || format!("cannot query group {}", shown(&args.group));
     if args.paging.count {
-        let count = group.count(query_of(&args.range)?).await.with_context(failed)?;
+        let count = group.count(query_of(args.range.bounds()?)).await.with_context(failed)?;
         print_count(count, args.output)?;
         if count == 0 {
             sought.print_notes(&client).await;
@@ -142,17 +143,10 @@ pub async fn query(args: QueryArgs) -> anyhow::Result<Exit> {
 /// # Errors
 /// If the group's name is invalid, no range is given, or a delete fails.
 pub async fn delete_range(args: DeleteRangeArgs) -> anyhow::Result<Exit> {
-    // An unset shell variable must not widen the range.
-    let bounds = args.range.bounds()?;
-    if !args.all && (bounds.is_empty() || bounds.iter().any(|(_, sort)| sort.is_empty())) {
-        return Err(Coded::error(
-            Exit::Usage,
-            "give --prefix, --gte, --gt, --lte or --lt, none of them empty, or --all to delete the whole group",
-        ));
-    }
+    let range = query_of(args.range.bounds_to_delete(args.all)?);
     let client = args.common.client_for(&args.group)?;
     let group = client.group(bytes_of(&args.group));
-    let deleted = group.delete_range(query_of(&args.range)?).await.with_context(|| {
+    let deleted = group.delete_range(range).await.with_context(|| {
         let group = shown(&args.group);
         format!(
             "cannot delete the range of group {group}; some of its items may already be deleted"
@@ -169,7 +163,7 @@ pub async fn delete_range(args: DeleteRangeArgs) -> anyhow::Result<Exit> {
 impl QueryArgs {
     fn query(&self) -> anyhow::Result<Query> {
         let token = self.paging.page_token.clone().unwrap_or_default();
-        let mut query = query_of(&self.range)?.page_token(token);
+        let mut query = query_of(self.range.bounds()?).page_token(token);
         if let Some(limit) = self.paging.limit {
             query = query.limit(limit);
         }
@@ -214,12 +208,12 @@ fn entry_of(group: &[u8], item: Item) -> anyhow::Result<Entry> {
     })
 }
 
-fn query_of(range: &SortRange) -> anyhow::Result<Query> {
-    Ok(range.bounds()?.into_iter().fold(Query::all(), |query, (bound, sort)| match bound {
+fn query_of(bounds: Vec<(Bound, Bytes)>) -> Query {
+    bounds.into_iter().fold(Query::all(), |query, (bound, sort)| match bound {
         Bound::Prefix => query.prefix(sort),
         Bound::Gte => query.gte(sort),
         Bound::Gt => query.gt(sort),
         Bound::Lte => query.lte(sort),
         Bound::Lt => query.lt(sort),
-    }))
+    })
 }

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::name::sort_key;
 use super::scan::ScanOutput;
+use crate::support::exit::{Coded, Exit};
 use crate::support::{args, term};
 
 /// Which items.
@@ -81,6 +82,22 @@ impl SortRange {
             if let Some(sort) = sort {
                 bounds.push((bound, sort_key(sort, self.numeric)?));
             }
+        }
+        Ok(bounds)
+    }
+
+    /// The bounds of a delete. Only `all` selects the whole group: neither an unset shell variable
+    /// nor `--numeric` without a bound may do that.
+    ///
+    /// # Errors
+    /// As [`Self::bounds`], or if a bound is empty or none is given.
+    pub(crate) fn bounds_to_delete(&self, all: bool) -> anyhow::Result<Vec<(Bound, Bytes)>> {
+        let bounds = self.bounds()?;
+        if !all && (bounds.is_empty() || bounds.iter().any(|(_, sort)| sort.is_empty())) {
+            return Err(Coded::error(
+                Exit::Usage,
+                "give --prefix, --gte, --gt, --lte or --lt, none of them empty, or --all to delete the whole group",
+            ));
         }
         Ok(bounds)
     }

@@ -68,6 +68,7 @@ async fn counters_and_ranges_guard_writes_and_ranges_are_deleted() {
         r#"coterie register transact shop '[{"op":"delete_range"}]'"#,
         r#"seen=$(coterie register query shop --range-version 2>&1 >/dev/null | cut -d' ' -f3); printf '[{"op":"require_unchanged","range_version":"%s"},{"op":"delete_range","prefix":"order/"}]' $seen | coterie register transact shop"#,
         "coterie register delete-range shop --prefix ''",
+        "coterie register delete-range shop --numeric",
         "coterie register delete-range 'a{b}' --all -o json",
         "coterie register delete-range shop --lt a -o json",
         "coterie register delete-range shop --all",

@@ -406,7 +406,7 @@ pub(super) struct DeleteRangeArgs {
     pub(super) range: SortRange,
     /// Delete the whole group
     #[arg(long, conflicts_with = "SortRange", required_unless_present = "SortRange")]
-    all: bool,
+    pub(super) all: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     pub(super) output: Output,

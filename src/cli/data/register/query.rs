@@ -16,7 +16,7 @@ use crate::data::register_name::item_key;
 use crate::data::scan::{ScanOutput, note_page_token};
 use crate::data::transfer::syntax::tsv;
 use crate::support::args::to_base64;
-use crate::support::exit::{Coded, Exit};
+use crate::support::exit::Exit;
 use crate::support::term::Output;
 use crate::support::{exit, term};
 
@@ -61,8 +61,7 @@ pub(super) async fn query(args: &QueryArgs) -> anyhow::Result<ExitCode> {
 }
 
 pub(super) async fn delete_range(args: &DeleteRangeArgs) -> anyhow::Result<ExitCode> {
-    let range = range_of(args.range.bounds()?.into_iter())
-        .map_err(|why| Coded::error(Exit::Usage, format!("{why}; use --all")))?;
+    let range = within(args.range.bounds_to_delete(args.all)?.into_iter());
     let deleted = args.group.open()?.delete_range(range).await;
     let deleted = deleted
         .with_context(|| format!("cannot delete from register group {}", args.group.name()))?;
@@ -75,7 +74,7 @@ pub(super) async fn delete_range(args: &DeleteRangeArgs) -> anyhow::Result<ExitC
     Ok(Exit::Ok.into())
 }
 
-/// The range of a delete or a condition. An unset shell variable must not make it the whole group.
+/// The range of a transaction's step. An unset shell variable must not make it the whole group.
 pub(super) fn range_of(
     bounds: impl Iterator<Item = (Bound, Bytes)>,
 ) -> Result<Query, &'static str> {
