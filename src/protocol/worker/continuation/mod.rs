@@ -7,6 +7,9 @@
 //! removes a *cut*, a list of records, in each numbered *round*. A *ghost* is a write that such a record had
 //! superseded. A replica is *late* if it has missed a round. It must then drop its ghosts, or *quarantine* the records
 //! that may be ghosts.
+//!
+//! Outside GC, a late answer or read is one that has timed out. A *late delivery* sends the writes that a node still
+//! held when it was removed from the cluster.
 
 mod anti_entropy;
 mod gc;
@@ -100,6 +103,7 @@ pub enum Purpose {
     PrefixProbe { op: OpId, ask: usize },
     List { op: OpId, lane: Partition },
     Rebuild(RebuildId),
+    // Tells a replica that this node has lost the partition, so that its requests stop counting this copy.
     LossNotice(Partition, RebuildId),
     RecordLossNotice(Partition),
     Referral(Partition),
@@ -109,6 +113,7 @@ pub enum Purpose {
     Replay { delivery: DeliveryId },
     Sync { session: SessionId },
     Quarantine(QuarantineJob),
+    // A read or a write of a late delivery.
     Late(Ticket),
 }
 

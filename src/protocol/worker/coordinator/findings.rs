@@ -65,6 +65,8 @@ impl Findings {
     ) -> Result<Option<Applied>, Reason> {
         let unseen = self.known.record.as_deref().filter(|known| !local.contains(known));
         let base = unseen.map_or(Cow::Borrowed(local), |known| Cow::Owned(local.merge(known)));
+        // The digest is kept only if it shows writes that `base` lacks. It is then extended to describe all that is
+        // known, and the write builds on it instead of on `base`.
         let digest = self.digest.as_ref().filter(|digest| !digest.is_within(&base));
         let digest = digest.map(|digest| digest.merge(&Digest::of(&base)));
         let (offer, checked) = (self.known.offer.as_deref(), self.check == MajorityCheck::Passed);

@@ -115,6 +115,7 @@ impl Forwarder {
         let Action::Put(mut put) = request.action else {
             return coordinator.get(origin, route, request, deadline, trace, cx);
         };
+        // A write that asks for one acknowledgement cannot be required to reach two zones.
         let is_quorum = quorum.is_strict() || request.consistency != Consistency::One;
         // The previous release cannot read a record that yields.
         put.yields = put.yields && cx.env.has_level(FeatureLevel(9));
@@ -228,6 +229,7 @@ impl Forwarder {
     /// The node has begun to shut down.
     pub fn on_drain(&self, env: &mut Env) {
         if closes_sessions(env) {
+            // This closes the sessions for ordinary keys. Registers have their own, which may stay open longer.
             self.inbound.close_all(false, env);
         }
     }
@@ -394,6 +396,8 @@ impl Forwarder {
     ) {
         if let Some(forwarded) = self.writes.get(&op) {
             let (now, deadline, peers) = (cx.env.now.mono, forwarded.write.deadline, &cx.rpc.peers);
+            // Another replica takes over only if this receiver can no longer start the write, a healthier candidate
+            // exists, no large value may still be crossing the link, and write history would recognise this attempt.
             let can_take_over = now >= forwarded.moves_on_at
                 && peers.should_replace(to, &forwarded.candidates, &cx.env)
                 && !(forwarded.is_large() && peers.is_busy(to, &cx.env))
@@ -460,6 +464,7 @@ impl Forwarder {
 
     /// Forwards to the first reachable candidate.
     fn forward(&mut self, op: OpId, coordinator: &mut Coordinator, cx: &mut Context) {
+        // This is the sender's own load. `peers.is_busy` below means that the link is still carrying a message.
         let is_busy = self.writes.len() > 1;
         let Some(forwarded) = self.writes.get_mut(&op) else { return };
         // A late write stays here to be refused. So does one that the previous release could not decode.
@@ -603,6 +608,8 @@ impl ForwardedWrite {
     /// When the next receiver must have started the write: before the client's deadline, and before this
     /// node may give it to another one.
     fn start_by(&self) -> Option<Mono> {
+        // Unlike `survives_late_attempt`, this includes a write at ONE. It never leaves a receiver that is only silent,
+        // but it does leave one that is gone.
         let may_move_on = self.write.put.request.is_some() && !self.was_late;
         self.write.start_by.into_iter().chain(may_move_on.then_some(self.moves_on_at)).min()
     }

@@ -92,6 +92,8 @@ impl GetRequest {
     /// Asks every connected replica, and replies to nobody. The caller follows as after [`Self::start`].
     pub fn for_repair(op: OpId, route: Arc<Route>, key: Key, cx: &mut Context) -> Self {
         let replicas = route.slots.len();
+        // The sloppy kind lets the answers of unconfirmed replicas count. Its fallbacks are left out again, because
+        // only replicas are repaired.
         let mut read = QuorumRead::new(op, route, key, replicas, QuorumKind::Sloppy, None, cx);
         read.skip_hints();
         read.skip_away(cx);
@@ -166,6 +168,7 @@ impl GetRequest {
     pub fn check_quorum(&mut self, cx: &mut Context) -> Status {
         if !self.has_replied() {
             match self.read.progress() {
+                // The write-back is running, and `on_write_progress` replies when it ends.
                 ReadProgress::Quorum if self.write_back.is_some() => {}
                 ReadProgress::Quorum if self.needs_write_back() => {
                     return self.start_write_back(cx);
@@ -173,6 +176,7 @@ impl GetRequest {
                 ReadProgress::Quorum => {
                     self.reply(read_outcome(&self.read.merged(), &cx.env), &mut cx.env);
                 }
+                // Only a sloppy read stops waiting early: after `settles_at`, and once its answers suffice.
                 ReadProgress::Waiting if self.settles_at.is_none_or(|at| cx.env.now.mono < at) => {}
                 ReadProgress::Waiting if !self.read.is_enough_if_sloppy(self.consistency, cx) => {}
                 ReadProgress::Waiting | ReadProgress::Exhausted => self.end_without_quorum(cx),
@@ -183,6 +187,7 @@ impl GetRequest {
 
     /// Replies with the answers so far if the read is sloppy and they suffice, and fails otherwise.
     fn end_without_quorum(&mut self, cx: &mut Context) {
+        // A default read evaluates this too, but only to tell its client that a sloppy read would have worked.
         let is_enough = !self.is_strict() && self.read.is_enough_if_sloppy(self.consistency, cx);
         if is_enough && self.quorum == QuorumKind::Sloppy {
             if let Some(Origin::Client(ticket, _)) = self.origin {

@@ -147,6 +147,7 @@ impl Running {
         }
         let lanes = u16::from(workers).min(LANES).min(self.view.partitions());
         for other in (lane.lane()..lanes).step_by(own_workers).skip(1) {
+            // Only the lane is replaced, so the address stays in the same key space.
             self.ask(node, Partition(lane.0 - lane.lane() + other), cx);
         }
     }

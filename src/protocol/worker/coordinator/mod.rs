@@ -18,6 +18,14 @@
 //! placement versions are *live*, and a *place* is an index among them. Tombstone GC runs in numbered *rounds*. A
 //! request carries the lowest round of the copies that it has read, so that replicas can refuse values that were
 //! collected since.
+//!
+//! A *sloppy* request counts hints toward its quorum. A *strict* one reads only confirmed replicas, and a strict read
+//! writes its result back to a majority. A write's *context* lists the dots that its client has read and means to
+//! replace. A record's *write history* lists recently replaced writes, so that their retries are recognised.
+//!
+//! A *lane* is a fixed group of partitions that one worker owns. A *tag* is a placement version's number and hash. A
+//! node ID is *fenced* once it was replaced or force-removed, and its answers then no longer count. A peer is *away* if
+//! it is disconnected, and *silent* if it is connected but does not answer.
 
 mod acks;
 mod candidates;

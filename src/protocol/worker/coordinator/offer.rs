@@ -54,8 +54,11 @@ pub struct OpenOffer {
 /// Until when an offer of this write would be awaited, or `None` if an offer would be unsafe or save no time.
 pub fn offer_due(write: &ClientWrite, route: &Route, cx: &Context) -> Option<Mono> {
     let (peers, env, put) = (&cx.rpc.peers, &cx.env, &write.put);
+    // An offer may take a third of the remaining time, because a read and replication follow if it fails.
     let third = write.deadline.micros_since(env.now.mono) / 3;
     let wait = peers.offer_wait(route, env.config.tuning.replica_timeout.min(third))?;
+    // Only a write at QUORUM with a request ID is offered, and not if it was forwarded again or no other node took it.
+    // It must also accept digests, because a refusal carries nothing more.
     let is_plain = write.consistency == Consistency::Quorum
         && !(write.quorum.is_strict() || write.again || write.is_last_resort)
         && put.request.is_some()
@@ -87,6 +90,7 @@ impl OpenOffer {
     ) -> Option<Self> {
         // A retry must keep the dot of its earlier attempt, so it is never offered.
         let base = Some(Digest::of(local)).filter(|base| !write.is_retry(base))?;
+        // The record is built as if a majority had been read. It is stored only after a match, which makes that true.
         let check = MajorityCheck::Passed;
         let applied =
             write.apply(local.seen(), local, None, DotKind::Offer, route, check, cx).ok()?;
@@ -141,6 +145,8 @@ impl SentOffer {
         digest: Option<&Digest>,
         read_majority: bool,
     ) -> Option<Applied> {
+        // If a copy has seen the offer's dot, a peer has stored it. If a majority has nothing beyond the base, a peer
+        // would have matched. That suffices unless the write also needs a peer to check its time.
         let has_matched = digest.map_or(known.seen(), Digest::seen).covers(self.applied.dot);
         let would_match = read_majority && digest.is_none() && self.base.contains(known);
         (has_matched || (would_match && !self.needs_match)).then(|| {

@@ -112,6 +112,7 @@ impl PutRequest {
         write: ClientWrite,
         cx: &mut Context,
     ) -> (Self, Status) {
+        // The timer starts at the deadline, and the stage is a placeholder. `begin` chooses the real one.
         let timer = RequestTimer::start(op, u64::MAX, write.deadline, &mut cx.env);
         let (stage, round) =
             (PutStage::Loading(Next::ApplyOrRead), cx.gc.own_round(route.partition));
@@ -263,6 +264,7 @@ impl PutRequest {
     ) -> (Status, Option<(Incoming, Waiter)>) {
         let partition = self.route.partition;
         // The write may have read values that GC has since collected or quarantined. Storing them would resurrect them.
+        // That is so if a later round has closed, or if this replica has missed a round (`is_late`).
         if self.round < cx.gc.closed(partition) || cx.gc.is_late(partition) {
             return (self.reject(Reason::StoreRefused, &mut cx.env), None);
         }
@@ -292,6 +294,7 @@ impl PutRequest {
 
     pub fn on_time_checked(&mut self, cx: &mut Context) -> Status {
         let PutStage::CheckingTime(findings) = &mut self.stage else { return Status::Running };
+        // The local copy may have changed during the check, so it is loaded again and its outline is forgotten.
         let findings = Findings { is_time_checked: true, outlined: None, ..mem::take(findings) };
         self.timer.reset(self.write.deadline, &mut cx.env);
         self.load(Next::Apply(findings), None, cx)
@@ -351,6 +354,8 @@ impl PutRequest {
             && written.may_miss_loss
             && written.replication.acks().progress(&cx.env) == WriteProgress::Quorum
         {
+            // Nothing is known to be lost. Treating each replica as if it were withdraws its acknowledgement and sends
+            // it the record again.
             written.may_miss_loss = false;
             for node in self.route.targets.iter().filter_map(|target| target.node) {
                 written.replication.on_replica_loss(node, cx);
@@ -437,6 +442,8 @@ impl PutRequest {
         }
     }
 
+    /// Whether another replica can take the write over. That is unsafe once a peer may store its offer, because the
+    /// forwarder treats a declined write as one that never started.
     fn may_decline(&self, cx: &Context) -> bool {
         !self.write.is_last_resort && !self.may_be_stored() && self.has_live_replica(cx)
     }
@@ -533,7 +540,8 @@ impl PutRequest {
             return self.reject(Reason::QuorumNotReached, &mut cx.env);
         }
         // A retry may have been acknowledged, followed by more writes than the history lists. This attempt would undo
-        // them. The check and the new dot share one reading of the clock, so a stall between them is harmless.
+        // them. The check and the new dot share one reading of the clock, so a stall between them is harmless. Here,
+        // late means that the write has missed its `start_by`.
         if self.write.is_late(&cx.env) {
             // The sender would forward a returned write as if it had never started.
             if self.may_be_stored() {
@@ -566,6 +574,8 @@ impl PutRequest {
         }
     }
 
+    /// Asks peers for their time. `is_late` means that those asked first have not answered, so that other members are
+    /// asked too, and are given longer.
     fn check_time(&mut self, is_late: bool, cx: &mut Context) -> Status {
         if !time_check::ask(self.op, &self.write, &self.route, is_late, cx) {
             return self.abort(time_check::failure(&self.write, &self.route), &mut cx.env);

@@ -41,6 +41,7 @@ pub struct QuorumRead {
     key: Key,
     needed: usize,
     counting: Counting,
+    /// Whether a write follows. The local read is then kept for it, and a required read repeats late requests.
     precedes_write: bool,
     as_digest: bool,
     verifies_values: bool,
@@ -197,7 +198,8 @@ impl QuorumRead {
         self.merged.clone().unwrap_or_default()
     }
 
-    /// The local copy, unless only its outline was read.
+    /// The local copy, unless only its outline was read. Only a write may call it: in a read with an allowance, `known`
+    /// can be a peer's record.
     pub fn take_local(&mut self) -> Option<Decoded> {
         self.known.take().filter(|known| !known.record.is_empty())
     }
@@ -209,7 +211,8 @@ impl QuorumRead {
 
     pub fn progress(&self) -> ReadProgress {
         // A pending recheck keeps the read waiting only if enough replicas have answered for a confirmation to complete
-        // the quorum.
+        // the quorum. The tally is told no slot's replica, because a read does not depend on where a hint is later
+        // delivered.
         if self.tally.count(|_| None) >= self.needed
             || (self.counting == Counting::Replicas && self.has_all_replicas())
         {
@@ -272,7 +275,7 @@ impl QuorumRead {
         })
     }
 
-    /// Whether a peer has answered with its time.
+    /// Whether a peer has answered with its time. Only the answer to a request for a digest carries one.
     pub fn has_peer_time(&self) -> bool {
         self.as_digest && self.received().any(|(who, _)| who.node != self.route.view.me)
     }
@@ -506,6 +509,7 @@ impl QuorumRead {
     /// A backlogged stream drops requests, so a write that cannot go on without them repeats them.
     pub fn schedule_resend(&self, ask: usize, env: &mut Env) {
         if self.precedes_write && matches!(self.counting, Counting::Replicas | Counting::Strict) {
+            // The request is late, so one of the `SILENCE_MAX` replica timeouts has passed already.
             let due =
                 env.now.mono.after_micros((SILENCE_MAX - 1) * env.config.tuning.replica_timeout);
             env.arm(due, Timer::ResendRead(self.op, ask));
@@ -547,7 +551,8 @@ impl QuorumRead {
         }
     }
 
-    /// Stops counting the answers of fenced nodes. Returns whether any of them was asked.
+    /// Stops counting the answers of fenced nodes. Returns whether any of them was asked. What they sent stays merged,
+    /// but it no longer counts toward R.
     pub fn discard(&mut self, fenced: &[NodeId]) -> bool {
         let mut any = false;
         for (who, answer) in self.candidates.iter().zip(&mut self.answers) {

@@ -127,6 +127,7 @@ impl Replication {
                 let id = RecordId::own(route.partition, &this.plan.key);
                 cx.store.submit(id, Task::Merge(incoming, waiter));
             } else if call.is_none() {
+                // This peer has not matched the offer, or its call has ended, so it is sent an ordinary write.
                 this.retry(ask, cx);
             }
         }
@@ -269,6 +270,8 @@ impl Replication {
         self.acks[ask].overdue = true;
         let Ask { target, node, state, stale, .. } = self.acks[ask];
         self.acks.count_hints(target);
+        // A backlogged replica drops records silently, so one that the quorum still needs is sent the record again. A
+        // `stale` one has answered, and is asked again by its own timer or after the next view change.
         let may_help = cx.env.now.mono < self.plan.deadline && state.is_open() && !stale;
         if may_help && self.acks.progress(&cx.env) == WriteProgress::Waiting {
             if !cx.rpc.peers.is_busy(node, &cx.env) {

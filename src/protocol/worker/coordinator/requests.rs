@@ -353,6 +353,7 @@ impl Coordinator {
         // A peer answers an offer twice: with a match, and after its commit. The second may arrive first.
         let is_stored = matches!(answer, WriteAnswer::Stored(_));
         let implied = if is_stored { OfferAnswer::Matched } else { OfferAnswer::Declined };
+        // The offer goes first, because a match starts the replication that must count this acknowledgement.
         self.update_offer(op, ask, &implied, cx);
         self.update_replication(op, cx, |it, cx| it.on_reply(ask, theirs, answer, cx));
     }
@@ -366,6 +367,8 @@ impl Coordinator {
         self.update_replication(op, cx, |it, cx| it.on_hints_full(ask, cx));
     }
 
+    /// The call may belong to an offer or to replication, and only the write's current stage reacts. For an offer, a
+    /// call that is late or has failed counts as declined.
     pub fn on_replicate_late(&mut self, op: OpId, ask: usize, cx: &mut Context) {
         self.update_replication(op, cx, |it, cx| it.on_late(ask, cx));
         self.update_offer(op, ask, &OfferAnswer::Declined, cx);

@@ -83,6 +83,7 @@ impl PageScan {
         let counts = route.own.is_some() && !cx.is_any_rebuilding(route.partition);
         let local = counts.then(|| (route.view.me, cx.store.is_stalled_for_scans(&cx.env)));
         let mut candidates = peers.order(route.replicas(), local, Prefer::Near).into_vec();
+        // Replicas that have only just stopped answering come last, because they may return before the deadline.
         candidates
             .extend(route.replicas().filter(|&it| !query.partial && peers.may_return(it, &cx.env)));
         let replicas =
@@ -148,6 +149,8 @@ impl PageScan {
         Status::Running
     }
 
+    /// The pages that count toward R. Once every replica has answered, unconfirmed ones count too, because no node can
+    /// know more.
     fn counted(&self) -> usize {
         if self.pages.len() == self.route.slots.len() {
             return self.pages.len();
@@ -158,6 +161,7 @@ impl PageScan {
     fn add_page(&mut self, page: ReplicaPage, is_confirmed: bool, env: &Env) {
         // `replication.sloppy` applies only to ordinary keys, so it never makes an unconfirmed copy of registers count.
         let is_sloppy = env.sloppy && !self.route.partition.holds_registers();
+        // These scans do not promise to show every acknowledged write, so they count an unconfirmed copy.
         let takes_any =
             self.query.partial || self.query.consistency == Consistency::One || is_sloppy;
         if !is_confirmed && !takes_any {

@@ -202,6 +202,8 @@ impl ClientWrite {
         let now = || env.expiry_clock().earliest(env.now);
         let ends_conflict =
             || context.as_ref().is_some_and(|it| base.is_conflict_ended_by(it, now()));
+        // Unless the client has chosen, the old expiry stays only if the write resolves a conflict and names no expiry
+        // of its own.
         let keeps =
             keep_ttl.unwrap_or_else(|| ttl_ms.is_none() && expiry.is_none() && ends_conflict());
         if keeps && value.is_some() {
@@ -279,6 +281,8 @@ impl ClientWrite {
             Some(_) => cx.epochs.actor_for_write(route.partition, &cx.env),
             None => cx.epochs.actor_for_fallback_write(&self.key, seen, &mut cx.env),
         };
+        // A write that supersedes its offer must be later than that. Only writes without a context are offered, so
+        // `context` then equals `seen`.
         let last = if let DotKind::After(offer) = kind { offer.stamp } else { context.highest() };
         let dot = match cx.env.clock.stamp(cx.env.now, seen.highest().max(last)) {
             Some(stamp) => Dot::new(actor, stamp),

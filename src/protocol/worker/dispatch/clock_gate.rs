@@ -31,6 +31,7 @@ enum Doubt {
     Unverified,
     /// Members are being asked to confirm this process's first cluster time.
     Confirming,
+    /// A cluster time was confirmed earlier, but the local clock has jumped since or is being checked again.
     Checking,
 }
 
@@ -40,6 +41,8 @@ impl ClockGate {
         if self.is_open(now) && self.held.is_empty() {
             return false;
         }
+        // An input that passes returns here. One that waits yields its client's deadline, or `None` if it is a peer's
+        // message.
         let deadline = match input {
             WorkerInput::Client { op, deadline, .. } if matches!(&op.action, Action::Put(put) if put.ttl_ms.is_some()) => {
                 Some(deadline)
@@ -75,6 +78,7 @@ impl ClockGate {
             Some(clock) if clock.awaits_check(now) && clock.is_confirmed() => Some(Doubt::Checking),
             clock => clock.filter(|it| it.awaits_check(now)).map(|_| Doubt::Confirming),
         };
+        // A new doubt starts a new wait, unless inputs are held already. Their wait must not grow.
         if std::mem::replace(&mut self.doubt, doubt) != doubt && self.held.is_empty() {
             self.until = now.mono.after_millis(HOLD_MS_MAX);
         }

@@ -1,4 +1,8 @@
 //! Routes messages from peers, and the failures of calls to them.
+//!
+//! A call is *late* once it has timed out and still accepts its answer. `Purpose::Late` and `self.late` are unrelated:
+//! they deliver the writes that a node still held when it was removed. A peer is *silent* if it is connected but does
+//! not answer, and *away* if it is disconnected.
 
 use coterie_base::{NodeId, Partition};
 
@@ -31,6 +35,8 @@ impl Worker {
         if is_foreground {
             self.anti_entropy.on_foreground(&self.cx);
         }
+        // Two kinds of message are dropped: those of a node ID that is unknown or was replaced, and GC state from a
+        // sender that may have been rolled back. The latter still counts as a sign of life.
         if self.hears(sender.from, Heard::Message)
             && self.cx.trusts_gc_state(sender, partition, &message)
         {

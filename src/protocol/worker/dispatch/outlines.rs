@@ -25,6 +25,8 @@ impl Worker {
 
     /// Runs a task, or reads the whole record for it.
     pub(super) fn run_on_outline(&mut self, id: &RecordId, outline: Outline, task: Task) {
+        // Freeing expired values becomes a merge if the outline determines the result. Wherever it does not suffice,
+        // `open_task` with `true` reads the whole record and runs the task on that.
         let task = match task {
             Task::Free => match tombstone_gc::freed(&outline, &self.cx.env) {
                 Some(freed) => Task::Merge(freed.into(), Waiter::Freed),

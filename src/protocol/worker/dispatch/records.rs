@@ -1,4 +1,9 @@
 //! Runs tasks on records, and reports commits to the components that they concern.
+//!
+//! A task runs on a *loaded* record, which is the stored one with all its pending commits. A *waiter* is told when a
+//! commit is durable or was refused. Tombstone GC removes the records of a *cut*, and a *ghost* is a write that such a
+//! record had superseded. The *due index* lists records by when GC or expiry has work for them. An *actor epoch* is the
+//! time in which this node writes a partition under one actor ID.
 
 use std::sync::Arc;
 
@@ -86,6 +91,7 @@ impl Worker {
             }
             self.hints.on_change_refused(id, commit.hint, cx);
             if let Some(change) = commit.tree {
+                // The record is still loaded only if a later commit of it is pending, which builds on the refused one.
                 self.trees.on_refused(id.partition, change, cx.store.record(id).is_some());
                 self.anti_entropy.catch_up.on_refused(id.partition, &mut cx.env);
             }
@@ -242,6 +248,7 @@ impl Worker {
     /// Replaces a loaded record, and notifies `waiter` when the new value is durable.
     pub(super) fn write(&mut self, id: &RecordId, new: Incoming, waiter: Waiter) {
         let cx = &mut self.cx;
+        // `stage` replaces the loaded record, so the old record's times in the due index are taken first.
         let (record, old_due) = (new.record.clone(), tombstone_gc::indexed_times(id, cx));
         let (update, waiter) = match merge::stage(id, new, waiter, cx) {
             Staged::Durable(waiter) => return self.notify(waiter, Some(id), true),
@@ -258,6 +265,7 @@ impl Worker {
         // The index entries and the tree's change log share the record's commit, so a crash cannot separate them.
         let mut changes = Vec::with_capacity(3 + 2 * old_due.len());
         changes.push(Change { space: id.space(), key: id.store_key(), value });
+        // This commit is not issued yet, so this says whether the old record, with its index entries, is durable.
         let is_durable = cx.store.is_durable(id);
         due_index::on_write(id, &old_due, &new_due, is_durable, &mut changes);
         changes.extend(name_index::on_write(id, (&update.old, &record), is_durable, &cx.env));

@@ -1,4 +1,7 @@
 //! Issues and receives forwarding sessions, of one lane or of many at once, in either key space.
+//!
+//! A peer forwards writes within a session, which lets the receiver detect duplicates. `first` is the partition to
+//! which a message about many lanes is addressed, and it also tells the key space.
 
 use coterie_base::{NodeId, Partition};
 
@@ -59,6 +62,7 @@ impl Worker {
         }
         let Self { cx, forwarder, registers, .. } = self;
         let outbound = if is_for_registers { registers.outbound() } else { forwarder.outbound() };
+        // The remaining lanes belong to other workers of the peer, so they are requested again from the next one.
         outbound.renew_lanes(from, answer.rest, &mut cx.env);
     }
 }

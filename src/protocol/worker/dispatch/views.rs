@@ -1,4 +1,7 @@
 //! Applies a new view of the cluster (members and placement versions) to the components.
+//!
+//! A version's *tag* is its number and its hash. A node ID is *fenced* if it was replaced or force-removed, so that its
+//! acknowledgements no longer count.
 
 use std::sync::Arc;
 
@@ -12,6 +15,8 @@ use crate::worker::rebalance::{InFlight, Movers, Rebalance};
 
 impl Worker {
     pub(super) fn on_view(&mut self, view: Arc<View>) {
+        // The first view begins startup, whose first step counts the hints. Until startup ends, only the newest view is
+        // kept.
         let Some(before) = self.cx.env.view().cloned() else {
             if self.first_view.replace(view).is_none() {
                 self.hints.start_count(&mut self.cx);

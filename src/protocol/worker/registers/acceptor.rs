@@ -7,6 +7,10 @@
 //! Invariants:
 //! - No vote is granted before all that it depends on is durable.
 //! - A state is read or merged only while its ballot is at least the promise, including a queued one.
+//!
+//! A *Handover* precedes a Prepare: a *candidate* for proposer asks for the promises, and raises none. A replica
+//! *abstains* if it cannot vote now, and may be asked again. It *refuses* if waiting for it is useless, and *defers* a
+//! candidate to another proposer.
 
 use std::sync::Arc;
 
@@ -54,6 +58,7 @@ impl Acceptor {
             view.name_of(sender.from).is_some_and(is_member)
                 && !sender.placement.lacks(view.newest().tag())
         });
+        // It refuses instead of abstaining, so that the proposer does not wait for it.
         if is_stranded(cx) {
             return vote(&asked, Vote::Refused, disks, cx);
         }
@@ -132,6 +137,8 @@ impl Acceptor {
         let Some(promise) = self.promises.get_mut(&id.partition).filter(|_| is_voter) else {
             return vote(&asked, Vote::Abstained, disks, cx);
         };
+        // The promise was only the first step of a question within a term, or of a Prepare. They go on to their own
+        // record. Any other commit is the last step, and the vote is granted.
         if RegisterKey::is_promise(&id.key) {
             promise.durable = promise.durable.max(asked.ballot);
             if is_in_term(&asked) {
@@ -221,7 +228,8 @@ impl Acceptor {
         }
     }
 
-    /// Returns the promise to store, or the vote if there is none.
+    /// Returns the promise to store, or the vote if there is none. `Err` is any vote that is sent at once, which
+    /// includes the grant of a Handover.
     fn raise_promise(
         &mut self,
         held: &Arc<Record>,
@@ -264,7 +272,8 @@ impl Acceptor {
 
 impl Promise {
     /// The active proposer that a candidate cannot ask itself. Deposing it would leave the outcome of its
-    /// writes unknown, and the two ends of a cut link would depose each other forever.
+    /// writes unknown, and the two ends of a cut link would depose each other forever. A proposer is protected only if
+    /// this replica can reach it and has heard from it recently.
     fn protected_from(&self, candidate: NodeId, cx: &Context) -> Option<NodeId> {
         let (node, at) = self.proposer?;
         let active_for = ACTIVE_TIMEOUTS * cx.env.config.tuning.replica_timeout;

@@ -143,7 +143,8 @@ impl Batch {
         let trace = requests.iter().find_map(|it| it.1.trace.filter(TraceContext::is_sampled));
         let is_blind =
             |first: &Queued| first.operation.is_blind() && cx.env.now.mono < first.start_by;
-        // A blind Set may skip the Read, but not if a snapshot must keep the state that it replaces.
+        // A blind Set may skip the Read, but not if a snapshot must keep the state that it replaces. The Read is also
+        // needed if the Set may be refused: for its TTL, during a restore, or by the replicas.
         let skips_read = requests.front().is_some_and(|it| is_blind(&it.1))
             && !cx.env.refuses_ttls(&route)
             && !term.is_restoring
@@ -251,6 +252,7 @@ impl Batch {
     /// A job that is late has changed nothing, so its requests are refused.
     pub fn on_timer(&mut self, cx: &mut Context) {
         let Some(job) = &mut self.job else { return self.round.on_timer(cx) };
+        // This evaluation applies nothing, so its last argument, whether the disks have room, has no effect.
         let mut refused = Evaluation::new(job.base.state.clone(), time(&cx.env), false);
         refused.results.resize(self.requests.len(), Err(RegisterError::NotStarted(Refusal::Stale)));
         job.result = Some(refused);
@@ -288,6 +290,8 @@ impl Batch {
             self.job = Some(job);
             return Tally::Pending;
         }
+        // A won round is not the end if its expiry must be postponed, if it still needs a second zone, or if it was the
+        // Read. The expiry comes first, because postponing it starts another Accept.
         let tally = self.round.tally(cx);
         if tally == Tally::Won
             && let Some(tally) = self.postpone_expiry(term, cx)
@@ -344,9 +348,12 @@ impl Batch {
             }
             base = Base { state, ..Base::default() };
         }
+        // Without requests, the evaluation only turns an expired value into a tombstone.
         let mut state = evaluate(&Requests::new(), &base, &route, term, cx).state;
         term.keep(&self.key, &base, &state, &route, &cx.env);
         let is_unchanged = state.stamp == base.state.stamp;
+        // A load needs no Accept if its state is unchanged, final and in enough zones. An unchanged state that does
+        // need one takes a new stamp, which outranks any unfinished write of an earlier proposer.
         let is_final = is_unchanged && base.is_final && !needs_second_zone;
         if is_unchanged && !is_final {
             state.stamp = term.stamps.next();
@@ -433,7 +440,7 @@ impl Batch {
         matches!(self.round.question(), Question::Read { .. })
     }
 
-    /// Returns the base, or why there is none yet.
+    /// Returns the base, or why there is none yet. `Err` is `Pending` or `Lost`.
     fn find_base(
         &mut self,
         tally: Tally,
@@ -445,6 +452,8 @@ impl Batch {
         let load = self.duty.as_ref().and_then(|duty| duty.load.as_ref());
         let writes = self.requests.iter().any(|it| it.1.operation.is_write())
             || load.is_some_and(|load| load.writes);
+        // Only the local replica has been asked so far. Its copy is the base if it is final, unless the batch writes
+        // and the other replicas may refuse that. Otherwise they are asked too.
         if !round.is_open() {
             let own = round.own_grant().ok_or(Tally::Pending)?;
             let is_cold = Ballot::of(own.stamp) < ballot && own.state.is_some();
@@ -503,6 +512,7 @@ impl Batch {
         let is_own = round.own_grant().is_some_and(|own| own.stamp == highest.stamp);
         let is_final = (is_current && is_own) || (are_equal && is_enough);
         self.voids_places |= is_late && !cx.env.has(SeededDefect::LateWriteKeepsPlaces);
+        // The Read began after all requests had arrived, so its quorum has also confirmed the ballot.
         let base = self.base(highest, is_final, true)?;
         if base.is_final
             && let Some(own) = round.own_grant().and_then(|own| own.state.as_ref())
@@ -562,6 +572,7 @@ fn evaluate(
     let mut evaluation = begin_evaluation(base.state.clone(), route, term, cx);
     let state = &mut evaluation.state;
     // An expiry is stored as a tombstone, or a later proposer with a slower clock would show the value again.
+    // `has_expired` first adds a margin for clock skew to an earlier proposer's expiry, and `state` keeps that margin.
     if base.freed.is_some() || state.has_expired(term.stamps.ballot, evaluation.time.earliest) {
         state.value = None;
         if !env.has(SeededDefect::ExpiryNotAgreed) {

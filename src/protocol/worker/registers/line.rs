@@ -75,7 +75,8 @@ impl Line {
         }
     }
 
-    /// Puts an empty place before everything else.
+    /// Puts an empty place before everything else. A request that keeps its place after a result uses this to stay
+    /// first.
     pub fn reopen(&mut self, place: EmptyPlace) {
         for (op, request) in self.ready.drain(..).rev() {
             self.held.push_front(LineEntry::Request(op, request));

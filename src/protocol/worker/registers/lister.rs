@@ -142,11 +142,14 @@ impl Lister {
         let Listing { keys, is_complete, .. } = Listing::merge(&listings, scan);
         let own = round.own_grant().and_then(|it| it.listing.as_deref());
         let mut own = own.into_iter().flat_map(|it| it.keys.iter().zip(&it.copies)).peekable();
+        // This is the index of the last name, which an incomplete listing never skips. In a complete listing, it lies
+        // past the end.
         let marker = keys.len().saturating_sub(usize::from(!is_complete));
         self.listed += keys.len();
         for (index, key) in keys.into_iter().enumerate() {
             let copy = own.next_if(|it| *it.0 == key).and_then(|it| *it.1);
-            // Only a final tombstone may be skipped. Otherwise another replica may hold a newer value.
+            // Only a final tombstone may be skipped. Otherwise another replica may hold a newer value. `None` means
+            // that only a load can tell whether the register exists.
             let exists = copy.filter(|it| finality.holds(&key, *it)).map(|it| it.exists);
             let is_skipped = self.skips_deleted && exists == Some(false) && index < marker;
             self.existing += usize::from(exists == Some(true));

@@ -23,6 +23,12 @@
 //! transaction until all are stored. A *job* runs scripts outside the worker. A request's *allowance* is the size of
 //! the largest record or result that its caller has reserved memory for. A *GC round* is a pass of tombstone GC, and
 //! unrelated to a round of votes.
+//!
+//! A request *fills* the place that was reserved for it. Until then, the place is *empty*. A *snapshot* lets a reader
+//! see one instant across several pages: the proposer *keeps* the earlier state of each register that changes
+//! meanwhile. A *gap* is a time in which it kept none, as after an eviction or a takeover. A *lane* is a fixed group of
+//! partitions that one worker owns. A node is *confirmed* once its peers have found that it lost no writes in its last
+//! restart.
 
 mod acceptor;
 mod accepts;
@@ -159,6 +165,7 @@ impl Registers {
             RegisterMessage::Reserved { call, workers, answers } => {
                 self.claims.on_reply(sender.from, call, workers, answers, &mut cx.env);
             }
+            // Its holder has given the place up, so it is dropped even if nobody waits for it.
             RegisterMessage::Release(id) => proposer.drop_place(partition, id, true, cx),
             RegisterMessage::Ask { call, ballot, question } => {
                 // Every Accept also goes to the proposer's own replica, so this is the one place that sees them all.
@@ -167,6 +174,8 @@ impl Registers {
                 {
                     accepts.on_sent(call, partition, &mut cx.env);
                 }
+                // A Handover goes to this node's proposer first, which may begin to yield. While its term lasts, the
+                // candidate is deferred and the acceptor is not asked.
                 let is_deferred = matches!(question, Question::Handover { disk, .. }
                     if proposer.on_handover(sender.from, disk, partition, cx));
                 let may_propose = matches!(question, Question::Handover { .. })

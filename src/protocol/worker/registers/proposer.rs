@@ -115,6 +115,8 @@ impl Proposer {
             self.take_over(route, None, cx);
             return Reservation::TakingOver;
         };
+        // A request that fills a place is exempt from the checks in `admit`, so the load and the disks are checked
+        // before the place is granted.
         let lacks_room = self.places.count() >= cx.env.config.tuning.in_flight_max
             || (claim.access != Access::Read
                 && (cx.store.is_backlogged(&cx.env) || !self.disks.have_room(&route, cx)));
@@ -173,6 +175,8 @@ impl Proposer {
             return term.try_to_settle(cx);
         }
         let Some(route) = cx.env.route(partition) else { return false };
+        // Only the first replica of the preference list warms a partition, and only while it is healthy. No other
+        // replica then outranks it.
         let is_due = route.own == Some(0)
             && self.disks.own(cx) == DiskCondition::Good
             && !cx.rpc.peers.should_avoid(route.view.me)
@@ -343,6 +347,7 @@ impl Proposer {
         if self.takeovers.contains_key(&partition) {
             self.resign(partition, cx);
         } else if let Some(term) = self.terms.get_mut(&partition) {
+            // The route stays the same. The flag restarts the rounds, and makes the partition unsettled.
             term.set_route(term.route().clone(), true, cx);
         }
     }
@@ -534,6 +539,8 @@ impl Proposer {
         });
     }
 
+    /// Ends the term, if there is one, with its takeover, places and snapshots. Requests that have changed nothing get
+    /// `refusal`.
     fn end(&mut self, partition: Partition, refusal: Refusal, cx: &mut Context) {
         self.leaving.remove(&partition);
         self.places.remove_all(partition);

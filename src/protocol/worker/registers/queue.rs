@@ -1,4 +1,7 @@
 //! Everything that a term holds for one key: its running batch, its line, and its parked watches.
+//!
+//! A *watch* is a read that waits for a new version. It is *parked* while the register still has the version that it
+//! knows. A script can publish Redis *messages*, which are sent before its result is reported.
 
 use std::collections::BTreeMap;
 
@@ -82,6 +85,8 @@ impl KeyQueue {
         {
             self.unpark_all(env);
         }
+        // A request keeps its place for another attempt, for the rest of its program, or until its coordinator has
+        // published its messages. Each place reopens at the front, so the reverse order preserves theirs.
         for (_, request, result) in batch.results.iter().rev().filter(|_| may_wait) {
             if let Some(id) = request.kept_place(result) {
                 // Reads need not wait for messages.
@@ -167,6 +172,7 @@ pub fn report(
     1
 }
 
+/// Whether the request has run to its end, so that it keeps its place only for its messages.
 fn is_complete(result: &RegisterResult) -> bool {
     result.as_ref().is_ok_and(|it| it.extras.as_ref().is_none_or(|extras| !extras.is_partial))
 }

@@ -1,4 +1,8 @@
 //! A query that runs in a turn: builds its page from the loaded registers, and opens or closes its snapshot.
+//!
+//! A query's *hold* asks for a snapshot of a range. It has an ID once the snapshot is open, and the query then
+//! continues that snapshot. The *coverage* says how many of the listed names the page takes, and whether more follow. A
+//! query of the form `Kept` belongs to a scan, which reads the replicas itself and asks here only for kept states.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +82,8 @@ impl Reader {
         if let Some(hold) = query.hold_of_scan() {
             return term.snapshots.answer_scan((&self.key, query, hold), allowance, at, cx);
         }
-        // A later page shows an instant at which the group was open.
+        // A later page shows an instant at which the group was open. Any other page is refused while a restore is
+        // writing the group, unless it has the form `Stored`, which is for tools.
         let is_checked = query.form != Form::Stored && query.snapshot().is_none();
         if is_checked && ClosedUnit::any_has(&memory.restoring, &self.key) {
             return Err(RegisterError::Restoring);
@@ -120,7 +125,8 @@ impl Reader {
         }
         let output = page.encode();
         let fits = allowance.check(output.len());
-        // An oversized page is requested again, so it closes only a snapshot that it has just opened.
+        // An oversized page is requested again, so it closes only a snapshot that it has just opened. A page that fits
+        // closes its snapshot if it is the last.
         let unneeded =
             if fits.is_ok() { query.snapshot().filter(|_| hold.is_none()) } else { opened };
         unneeded.into_iter().for_each(|id| term.snapshots.close(partition, id));

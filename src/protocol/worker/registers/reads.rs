@@ -73,7 +73,8 @@ pub fn cached_state(
     let is_final = is_partition_settled
         || [Ballot::of(state.stamp), settled].contains(&ballot)
         || cx.env.has(SeededDefect::TrustColdCopy);
-    // An expiry needs a batch, which stores the tombstone before it reports the register as absent.
+    // An expiry needs a batch, which stores the tombstone before it reports the register as absent. `has_expired` also
+    // adds the margin for clock skew to an earlier proposer's expiry, which the returned state keeps.
     let may_have_expired = state.has_ttl()
         && (cx.env.expiry_clock().is_unknown()
             || state.has_expired(ballot, time(&cx.env).earliest));

@@ -41,6 +41,7 @@ pub struct Round {
     /// Set while only some of them have been asked.
     narrow: Option<Narrow>,
     began: Mono,
+    /// The replica timeouts that have passed. Those that a busy link has postponed do not count.
     timeouts: u64,
     timer: TimerKey,
 }

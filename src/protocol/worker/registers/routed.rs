@@ -1,4 +1,8 @@
 //! A request on its way through the router: its attempts, its deadlines and its zone requirement.
+//!
+//! An *attempt* offers the request to one replica, and must start by its *start deadline* or not at all. A *pass* tries
+//! the replicas in order. *Refusals* are ordered, from those that concern one attempt to those that concern the
+//! cluster.
 
 use coterie_base::{Mono, NodeId, Partition, TraceContext};
 use smallvec::SmallVec;

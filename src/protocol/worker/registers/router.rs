@@ -177,6 +177,7 @@ impl Router {
         ops.sort_unstable();
         for op in ops {
             let Some(routed) = self.requests.get_mut(&op) else { continue };
+            // Its start deadline may have passed unnoticed, so no further attempt may start.
             routed.last_start = Mono::default();
             if routed.attempt == Attempt::Local
                 && proposer.cancel(routed.partition, &routed.request.key, op, &mut cx.env)
@@ -195,6 +196,7 @@ impl Router {
         let Some(routed) = self.requests.get_mut(&op) else { return };
         let may_relay = !matches!(routed.origin, Origin::Peer { may_relay: false, .. })
             && routed.request.place.is_none();
+        // Candidates are taken from the end, so the replica that this node defers to is tried next.
         if let Some(node) = proposer.instead(routed.partition, &cx.env).filter(|_| may_relay) {
             routed.candidates.retain(|other| *other != node);
             routed.candidates.push(node);
@@ -363,6 +365,7 @@ impl Router {
     ) -> OpId {
         self.last_op += 1;
         self.watches += usize::from(request.operation.is_watch());
+        // `refusal` only ever rises, so it starts at the least one that can apply.
         let routed = Routed {
             hold_until: env.now.mono.after_micros(request.operation.hold()),
             refusal: if request.place.is_some() { Refusal::PlaceLost } else { Refusal::Stale },
@@ -400,6 +403,7 @@ impl Router {
             let ranked =
                 routed.candidates.iter().map(|&node| (rank(node, disk(node), &route, cx), node));
             let mut ranked: SmallVec<_, 3> = ranked.collect();
+            // The best replica goes last, because candidates are taken from the end.
             ranked.sort_by(|a, b| b.0.cmp(&a.0));
             routed.candidates.iter_mut().zip(&ranked).for_each(|(node, ranked)| *node = ranked.1);
             routed.all_lack_quorum = routed.candidates.len() == route.slots.len();
@@ -431,6 +435,8 @@ impl Router {
         if let Some(refusal) = routed.refusal_of_place() {
             return self.finish(op, Err(RegisterError::NotStarted(refusal)), &mut cx.env);
         }
+        // The exponent is capped so that the shift cannot overflow. The pause is randomized, so that refused requests
+        // do not return together.
         let pause =
             (PAUSE_MIN << routed.passes.min(8)).min(cx.env.config.tuning.replica_timeout / 2);
         let resume = now.after_micros(pause / 2 + cx.env.random() % pause.max(1));

@@ -237,6 +237,7 @@ impl Snapshots {
     fn arm(&mut self, env: &mut Env) {
         if !self.is_armed && !self.open.is_empty() {
             self.is_armed = true;
+            // One timer serves all snapshots, so each may outlive its limit by this interval.
             let due = env.now.mono.after_micros(IDLE_MICROS / 8);
             env.arm(due, Timer::Register(RegisterTimer::Snapshots));
         }
@@ -282,6 +283,7 @@ impl Snapshot {
         }
         let is_lost = freed.is_some_and(|expiry| self.precedes(expiry));
         let mut state = if is_lost { UNKNOWN } else { before.clone() };
+        // This also adds the margin for clock skew to an earlier proposer's expiry, and the kept state includes it.
         let has_expired = state.has_expired(Ballot::of(self.kept.since), self.id.time);
         // Without a kept state, the register counts as created since.
         if state.changed <= self.id.stamp && (has_expired || state.value.is_none()) {

@@ -100,6 +100,8 @@ impl Takeover {
     fn prepare(&mut self, disks: &DiskConditions, cx: &mut Context) -> TakeoverProgress {
         let (route, own) = (self.round.route().clone(), disks.own(cx));
         let is_slow = |node| cx.rpc.peers.should_avoid(node);
+        // The candidate withdraws only for a peer with a better disk, or with an equal one if only the candidate is
+        // slow. The preference list merely chooses among such peers.
         let is_better =
             |&node: &NodeId| (disks.of(node), is_slow(node)) < (own, is_slow(route.view.me));
         let peers = self.round.grants().filter(|(_, grant)| grant.may_propose);

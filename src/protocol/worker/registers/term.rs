@@ -4,6 +4,11 @@
 //! - A key has at most one running batch. While a turn has closed its slot, only that turn starts one.
 //! - An Accept is never abandoned within its ballot. The proposer's own record of the current ballot has
 //!   therefore been accepted by a quorum whenever the next batch reads it.
+//!
+//! A turn *closes* the slots that it uses, so that other requests for them wait, and loads and stores registers through
+//! *duties*, which run as batches. A *check* is a round that confirms the ballot for reads. A term *yields* by
+//! finishing what it has started and refusing the rest. When a method returns `Lost`, the proposer ends the term, and
+//! `end` answers every request that is left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -53,11 +58,14 @@ pub struct Term {
     /// The check of the reads that were answered from the cache.
     check: Option<Box<Check>>,
     phase: Phase,
+    /// The replicas that had promised the ballot before the current places were granted.
     electors: Electors,
     /// The results whose messages are being published. The next proposer's must not overtake them.
     publishing: usize,
+    /// Whether another replica may have taken over unnoticed.
     contact: Contact,
     pub settlement: Settlement,
+    /// The version that the registers without a record share.
     vacancy: Vacancy,
     /// `None` until the term has met a transaction, a query or a journal.
     turns: Option<Box<Turns>>,
@@ -231,6 +239,7 @@ impl Term {
         if self.turns.as_ref().is_some_and(|it| it.needs_slot(&key)) {
             return None;
         }
+        // No place exists now, so every replica that has promised so far did so before this one.
         if self.keys.is_empty() {
             self.electors.on_idle();
         }
@@ -251,6 +260,7 @@ impl Term {
         shared: &mut Shared<'_>,
         cx: &mut Context,
     ) {
+        // A yielding term and a turn that needs the slot both wait for the place, as a request behind it would.
         let (partition, force) = (self.route.partition, force || self.is_yielding());
         let Some(key) = shared.places.key(partition, id) else { return };
         let force = force || self.turns.as_ref().is_some_and(|it| it.needs_slot(&key));
@@ -471,6 +481,8 @@ impl Term {
             return Ok(None);
         };
         let keys = &self.keys;
+        // Only batches use `is_restoring` and `electors`. A turn finds the groups that are being restored in its own
+        // memory.
         let term = Proposing {
             stamps,
             disks: shared.disks,
@@ -606,6 +618,7 @@ impl Term {
             let is_in_doubt = self.contact.is_in_doubt(route, cx);
             let is_settled = self.settlement.is_settled();
             let is_restoring = self.turns.as_ref().is_some_and(|it| it.is_restoring(key));
+            // The electors matter only once the batch has read other replicas, so `advance` supplies them.
             let mut term = shared.proposing(stamps, is_in_doubt, is_settled, is_restoring, None);
             Batch::start(key.clone(), requests, route.clone(), &mut term, cx)
         } else {

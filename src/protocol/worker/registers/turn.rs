@@ -107,6 +107,7 @@ impl Turn {
     ) -> Self {
         let stamp = stamps.next();
         let needs_room = env.has(SeededDefect::ReplayNeedsRoom);
+        // Unlike a commit, this record may use the disk's reserve, so a full disk does not block the replay.
         let record = if needs_room { journal.to_commit(stamp) } else { journal.to_record(stamp) };
         let mut duties = Duties::default();
         duties.add(RegisterKey::journal(), Duty::Store(record, None));
@@ -139,6 +140,7 @@ impl Turn {
         }
         // A job that is late has changed nothing, so its requests are refused.
         let refused = || {
+            // It applies nothing, so its last argument, whether the disks have room, has no effect.
             let mut refused = Evaluation::new(RegisterState::default(), time(env), false);
             let stale = Err(RegisterError::NotStarted(Refusal::Stale));
             refused.results.resize(awaited.transactions.len(), stale);
@@ -221,6 +223,8 @@ impl Turn {
         Ok(Some(progress))
     }
 
+    /// Stores a journal without entries. It still lists the groups that are closed for a restore, because the next
+    /// proposer must keep them closed.
     pub fn store_empty_journal(&mut self, term: &mut Proposing<'_>, memory: &TurnMemory) {
         let journal = Journal { entries: Vec::new(), closed: memory.restoring.clone() };
         let record = journal.to_record(term.stamps.next());
@@ -346,6 +350,7 @@ impl Turn {
             progress.unconfirmed.append(&mut finished);
             return TurnStage::Over;
         }
+        // This need not wait for the commit. If that is lost, the term ends, and its memory with it.
         memory.restoring.clone_from(&journal.closed);
         for (key, before) in workspace.replaced() {
             if !env.has(SeededDefect::TransactionNotKept) {

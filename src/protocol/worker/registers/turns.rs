@@ -5,6 +5,9 @@
 //! meanwhile. It also leaves out a slot with a running write that may have been reported as unknown, because a
 //! listing would miss the item that it creates. Between two turns, each key that has waited starts one batch, so
 //! neither turns nor batches can starve.
+//!
+//! A turn *closes* its slots, so that other requests for them wait until it ends. A *window* is a run of pipelined
+//! Redis commands that have reserved their places together.
 
 use std::collections::BTreeSet;
 
@@ -113,6 +116,7 @@ impl Turns {
     pub fn on_stored(&mut self, id: &RecordId, stored: &Bytes) {
         let Some(key) = RegisterKey::from_stored(id.key.clone()) else { return };
         let is_listing = self.running().and_then(Turn::loading).is_some() && self.is_closed(&key);
+        // A record that cannot be decoded counts as existing. That can only shorten a remembered run of tombstones.
         let exists =
             || !id.open(stored.clone()).is_ok_and(|it| RegisterState::of(&it).value.is_none());
         if (is_listing || self.memory.runs.contain(&key)) && exists() {
@@ -231,6 +235,7 @@ impl Turns {
     pub fn refuse_waiting(&mut self, refusal: Refusal, results: &mut Results, env: &mut Env) {
         let error = RegisterError::NotStarted(refusal);
         results.extend(self.waiting.drain(..).map(|it| (it.op, Err(error))));
+        // The slots of a dropped turn stay closed. Nothing has to open them, because the term is ending.
         if let Some(turn) = self.running.take_if(|turn| turn.has_changed_nothing()) {
             turn.end(refusal, results, env);
         }

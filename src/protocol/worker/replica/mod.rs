@@ -7,6 +7,10 @@
 //! and is read without loading them. An *offer* is a write that the replica stores only if its own copy has nothing
 //! that the coordinator lacked. Records and answers carry the tombstone GC *round* in which they were read, so that a
 //! node can refuse values that were collected since.
+//!
+//! During a ring change, several placement versions are *live*, until the oldest *retires*. A *tag* is a version's
+//! number and hash, and every message carries its sender's newest. A worker *acknowledges* a version once none of its
+//! writes ignores that version.
 
 pub mod merge;
 pub mod names;
@@ -216,7 +220,7 @@ impl Replica {
         let view = cx.env.view().ok_or(Refusal::NotMine)?;
         let is_member = |name: &NodeName| !view.versions_of(name).is_empty();
         // No GC round waits for a non-member. It may therefore only deliver the hints and records that it held when it
-        // was removed, and the check of their round may refuse them.
+        // was removed, and the check of their round may refuse them. That is a *late delivery*.
         let is_late = write.from_hint && hint_for.is_none();
         let name = view.name_of(from).ok_or(Refusal::NotMine)?;
         let is_from_member = is_member(name);
@@ -280,6 +284,7 @@ fn is_retired(theirs: PlacementTag, env: &Env) -> bool {
 /// that the retirement waits for.
 fn answers_reads(from: NodeId, partition: Partition, env: &Env) -> bool {
     let Some(view) = env.view().filter(|_| env.is_replica(partition)) else { return false };
+    // Places 0 and 1 are the oldest live version and the next.
     let is_awaited = |name| view.versions_of(name).places().any(|place| place < 2);
     view.reads_place() == 0
         || view.live()[view.reads_place()..].iter().any(|it| it.is_replica(partition))
@@ -300,6 +305,8 @@ fn answer_read(read: ReplicaRead, result: Result<Option<Bytes>, ReadFailed>, cx:
             Some(ReadAnswer::Digest(outline.digest().seal(read.id.partition, &read.id.key)))
         }
         Some(_) => {
+            // The copies differ and the peer needs the values, so the whole record is read. No write follows such a
+            // read, so its result is not kept for one.
             let reading = Reading::Replica(read);
             return cx.store.read_for_request(Space::Records, reading, false, &mut cx.env);
         }
@@ -313,6 +320,7 @@ fn answer_read(read: ReplicaRead, result: Result<Option<Bytes>, ReadFailed>, cx:
     // A new replica's round can fall during the read.
     let round = round.min(cx.gc.read_round(id.partition, id.hint_for.is_some()));
     let answer = match result {
+        // A failed read gets the same answer as an incomplete copy, so that the coordinator asks another replica.
         Err(ReadFailed) => ReadAnswer::Rebuilding,
         Ok(None) if id.hint_for.is_some() => ReadAnswer::NoHint,
         Ok(None) => ReadAnswer::Absent,

@@ -2,6 +2,10 @@
 //!
 //! A refusal must be final, because the coordinator then builds another record. GC or a refused commit can shrink the
 //! local copy until the offer matches. So a refusal waits until the copy is durable, and duplicates are ignored.
+//!
+//! The coordinator has applied its write to its own copy, whose digest is the *base*. The offer *matches* if the base
+//! contains this replica's copy, and is then stored. It is *refused*, with a digest, if this copy has more. It is
+//! *declined* if this copy cannot count as a read.
 
 use std::mem;
 
@@ -52,6 +56,7 @@ pub fn on_loaded(
         && round >= write.round
         && !cx.is_rebuilding(partition, &write.key)
         && cx.accepts(partition, &write.key, false, write.round);
+    // The offered write is later than all that its base had seen, so it is the last sibling.
     let Some(dot) = record.siblings().last().map(|it| it.dot).filter(|_| counts) else {
         answer(sender, partition, call, OfferAnswer::Declined, cx);
         return None;

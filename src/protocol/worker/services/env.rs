@@ -61,6 +61,7 @@ pub struct Env {
     pub timers: Timers<Timer>,
     rng: ChaCha8Rng,
     hasher: Seeded,
+    /// The two ends of the time ranges in recent answers of peers. They reveal that this node's clock is behind.
     peer_earliest: PeerTime,
     peer_latest: PeerTime,
     view: Option<Arc<View>>,

@@ -35,6 +35,7 @@ impl Context {
             return !self.is_below_drained(partition, round)
                 || self.env.has(SeededDefect::ConfirmWithoutBarrier);
         }
+        // This node does not lack the state, so having none means that it has closed no round.
         let Some(rounds) = self.gc.get(partition) else { return true };
         rounds.takes(round, self.is_rebuilding(partition, key))
             || self.env.has(SeededDefect::AcceptOverRound)
@@ -58,7 +59,7 @@ impl Context {
     }
 
     /// Records a merge of data from `round`. A replica that has never opened a round takes the
-    /// lowest round that it has merged.
+    /// lowest round that it has merged. It lacks the cut's tombstones, so it may now hold values that they deleted.
     pub fn note_merged_round(&mut self, partition: Partition, round: RoundNumber) {
         if let Some(rounds) = self.gc.get(partition)
             && rounds.never_opened()
@@ -71,6 +72,8 @@ impl Context {
     /// Whether this node is new or has forgotten the partition's GC state, and has yet to learn it
     /// from a peer. Until then it accepts nothing for the partition.
     pub fn lacks_gc_state(&self, partition: Partition) -> bool {
+        // An existing directory knows the state unless it has lost it, and an empty one once it has any. A node that
+        // has rejoined may hold the state of its earlier membership, so merely having one proves nothing.
         let lacks = match self.directory_origin() {
             DirectoryOrigin::Existing => self.losses.has_forgotten_rounds(partition),
             DirectoryOrigin::Empty => self.gc.get(partition).is_none(),

@@ -38,6 +38,7 @@ pub struct GcState {
 /// How this node joined the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Joined {
+    /// Identifies this membership: the node ID, and the placement version in which it joined.
     pub stay: Stay,
     /// False if it had also joined with an earlier ring version, so that old data may remain.
     pub is_first: bool,

@@ -130,6 +130,7 @@ impl Losses {
     /// Adds a record. Returns whether the loss is new. A damaged copy can be seen many times, so a
     /// record is lost again only if a write of it was acknowledged in between.
     pub fn add_record(&mut self, partition: Partition, key: &Key) -> bool {
+        // This resets the record's flag. The old flag is the result, and a record without one is a new loss.
         self.records.insert((partition, key.clone()), false).unwrap_or(true)
     }
 

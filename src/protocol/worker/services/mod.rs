@@ -8,6 +8,10 @@
 //! list of records to remove. It then *drains* the round by getting rid of older hints and requests. Once it has
 //! *closed* the round, it merges no older record. A node is *confirmed* once its peers have found that it lost no
 //! writes in its last restart.
+//!
+//! One replica, the *driver*, runs a partition's rounds. A replica that has missed one is *late*. It accepts nothing
+//! until it has caught up, and may have to *quarantine* records that could have been deleted meanwhile. A placement
+//! version's *tag* is its number and its hash.
 
 mod cache_log;
 mod commit_watch;

@@ -223,7 +223,8 @@ impl Storage {
         if self.may_be_changing(id) { None } else { self.cache.get_settled(id) }
     }
 
-    /// Whether a commit of the record may be pending.
+    /// Whether a commit of the record may be pending. A commit that bypasses the loaded records is not tracked by key,
+    /// so every record counts as changing while one is pending.
     fn may_be_changing(&self, id: &RecordId) -> bool {
         self.records.contains_key(id)
             || self.commits.front().is_some_and(|(oldest, _)| *oldest <= self.last_bypass)
@@ -343,6 +344,7 @@ impl Storage {
         for (at, key) in reads.next_wave() {
             self.read(reads.space, key, Reading::Listed(list, at), env);
         }
+        // The list is not in the map at this point, so `insert` returns `None`.
         if reads.is_waiting() { self.key_reads.insert(list, reads) } else { Some(reads) }
     }
 
@@ -450,6 +452,8 @@ impl Storage {
     ) -> Token {
         self.last_token.0 += 1;
         let token = self.last_token;
+        // A read that its watch refuses never reaches the store. It is still registered, so that `next_failed_read` can
+        // fail it.
         let is_admitted = match reading.record() {
             Some(id) => self.point_reads.admit(token, Some(id), env.now.mono),
             None => !reading.is_request_scan() || self.scans.admit(token, None, env.now.mono),

@@ -161,6 +161,7 @@ impl Peers {
         prefer: Prefer<'_>,
     ) -> SmallVec<T, 3> {
         let mut all: SmallVec<T, 3> = self.to_ask(nodes).collect();
+        // Latencies are compared in steps of about a millisecond, so that peers within one step keep their order.
         let millis = |it: T| self.measure(it.into(), Latency::typical) / 1024;
         match prefer {
             Prefer::OwnZone(route) => {
@@ -173,6 +174,7 @@ impl Peers {
         if let Some((local, is_stalled)) = local {
             all.insert(if is_stalled { all.len() } else { 0 }, local);
         }
+        // The sort is stable and comes last, so slowness outranks every other preference, also for this node.
         if !self.slow.is_empty() {
             all.sort_by_key(|&it| self.should_avoid(it.into()));
         }

@@ -76,6 +76,7 @@ impl Latency {
 
     /// Records how long a request has waited for its answer.
     pub fn on_wait(&mut self, micros: u64) {
+        // The weights are those of TCP's round-trip estimator (RFC 6298), as is the factor 4 in `patience`.
         self.deviation = (self.deviation * 3 + self.mean.abs_diff(micros)) / 4;
         self.mean = (self.mean * 7 + micros) / 8;
     }

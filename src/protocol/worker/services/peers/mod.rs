@@ -159,6 +159,8 @@ impl Peers {
     /// Records a completed round trip as a bound on the peer's distance.
     pub fn on_round_trip(&mut self, node: NodeId, sent: Mono, now: Mono) {
         let micros = now.micros_since(sent);
+        // A round trip that this node's own CPU delay explains must not make a near peer seem distant. It still counts
+        // if it lowers the distance.
         if !self.own_delay.explains(micros, now) || micros < self.distance(node) {
             self.latency_mut(node).on_round_trip(sent, now);
         }
