@@ -18,7 +18,8 @@ pub fn majority(n: usize) -> usize {
 }
 
 impl Consistency {
-    /// How many of `n` must answer a request: a strict one needs a majority at least.
+    /// How many of `n` must answer a request. A `strict` one needs at least a majority, even at level `One`, so that
+    /// any two strict quorums intersect.
     #[must_use]
     pub fn needed(self, n: usize, strict: bool) -> usize {
         self.of(n).max(if strict { majority(n) } else { 0 })

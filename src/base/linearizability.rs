@@ -5,7 +5,8 @@
 //! taken effect. When a call ends, each configuration is extended until it includes that call.
 //!
 //! Beyond the sequential behavior, it checks that versions rise, that no value expires early, and that
-//! a write with an unknown outcome never takes effect after it is settled.
+//! a write with an unknown outcome never takes effect after it is settled. Such a write is *settled* by the first
+//! answered call that begins after its `end`: it takes effect before that call, or never.
 //!
 //! The simulator and the chaos harness judge the store with it, so it imports nothing from the store.
 
@@ -107,6 +108,7 @@ fn check_from(calls: &[Call], floor: Option<u64>) -> HistoryVerdict {
     let mut answered: Vec<u64> =
         calls.iter().filter(|it| it.output.is_some()).map(|it| it.begin).collect();
     answered.sort_unstable();
+    // An unknown write ends just before the call that settles it begins. If there is none, it never ends.
     let end = |call: &Call| match call.output {
         Some(_) => call.end,
         None => answered
@@ -122,6 +124,7 @@ fn check_from(calls: &[Call], floor: Option<u64>) -> HistoryVerdict {
     let mut configurations = Configurations::default();
     configurations.insert(&KnownRegister { floor, ..KnownRegister::unused() }, 0, 0);
     for (now, is_end, at) in events {
+        // An end looks for the call's own slot, and a beginning for a free one. A slot is a bit position in `Slots`.
         let wanted = is_end.then_some(at);
         let slot =
             search.running.iter().position(|it| *it == wanted).unwrap_or(search.running.len());
@@ -148,6 +151,7 @@ impl Search<'_> {
     fn finish(&self, from: Configurations, slot: usize, now: u64) -> Option<Configurations> {
         let (bit, mut seen, mut done) =
             (1 << slot, Configurations::default(), Configurations::default());
+        // A write with an unknown outcome may end without having taken effect.
         let is_optional = self.running[slot].is_some_and(|at| self.calls[at].output.is_none());
         let mut queue = VecDeque::new();
         for ((state, answered), sets) in from.0 {
@@ -276,6 +280,7 @@ impl KnownRegister {
     }
 
     /// The same state with its version known, if it can have shown this version and value.
+    /// A version that was not known yet must be above every earlier one.
     fn shown(self, version: u64, value: Option<&Vec<u8>>) -> Option<Self> {
         let fits = self.version.map_or(version > self.floor.unwrap_or(0), |known| known == version)
             && value.is_none_or(|value| self.value.as_deref().unwrap_or_default() == &value[..]);

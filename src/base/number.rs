@@ -76,6 +76,7 @@ impl Decimal {
         }
         // `:` follows `9`, so it becomes `/`, which precedes `0`.
         let mirror = |byte| char::from(if byte == b'.' { byte } else { b'0' + b'9' - byte });
+        // `~` sorts after every digit and the point, so -1 follows -1.5, whose text begins with the same digits.
         format!("-{}~", magnitude.bytes().map(mirror).collect::<String>())
     }
 

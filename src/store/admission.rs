@@ -29,6 +29,8 @@ pub(super) fn admit(
         }
         let usage = trees.usage();
         let admitted = trees.disk.admit(changes, usage)?;
+        // A commit waits in two cases: level 0 is too large (`Stop`), or the running merge needs the disk space
+        // (`must_wait`). The decision is then made again, because it may have become a refusal.
         match compaction::pace(trees, admitted.disk, changes)? {
             Pace::Full if !admitted.must_wait => {}
             Pace::DelayPerKib(delay) if !admitted.must_wait => {
@@ -52,11 +54,14 @@ pub(super) fn flush_if_full(
     reserve: Reserve,
     memtable_bytes: u64,
 ) -> Result<(), fjall::Error> {
+    // The refresh updates the total size of the memtables, which the shared budget below is compared with.
     trees.views.refresh();
     // The fourth keyspace holds the separated values, and has the limits of the records.
     for (space, keyspace) in layout::SPACES.into_iter().chain([Space::Records]).zip(trees.all()) {
         let active = keyspace.tree.active_memtable().size();
-        // Left to the engine, every commit would queue a request until its thread is free.
+        // The store seals memtables itself. With the engine's own limit, every commit would queue a request to seal
+        // until the engine's thread is free. A memtable is full at its space's limit, at the size that the disk has
+        // room to compact, or when the shared memory budget is used up.
         let is_full = active >= layout::memtable_bytes(space).min(reserve.memtable_bytes())
             || (space == Space::Records
                 && memtables::is_full(active, trees.views.memtable_bytes(), memtable_bytes));

@@ -2,7 +2,8 @@
 //!
 //! The engine ends a block with the entry that fills it, so a large value shares its block with up to 4 KiB of the
 //! small entries before it. Those are read from the block's *outline*: a copy without the last value. It is made
-//! when the block is first loaded, and is cached like a block. Small reads thus load a large value only once.
+//! when the block is first loaded, and is cached like a block. Small reads thus load a large value only once. It is
+//! unrelated to the outline of a record, which a stub holds.
 
 use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read};
@@ -90,6 +91,7 @@ impl Listed {
 impl Blocks<'_> {
     /// The first data block that does not end before the key.
     pub fn find(self, key: &[u8]) -> Result<Option<Listed>> {
+        // `tli` is the top-level index. It lists index blocks if the index is partitioned, and otherwise data blocks.
         match self.follow(self.table.regions.tli, key)? {
             Some(partition) if self.table.regions.index.is_some() => {
                 self.follow(partition.handle, key)
@@ -241,6 +243,7 @@ fn outline(block: &DataBlock) -> Result<Block> {
         InternalValue::from_components(entry.key, value, entry.seqno, entry.kind)
     };
     let entries: Vec<_> = (1..).zip(decoded(block, None)).map(copy).collect();
+    // The ratio of zero leaves out the block's optional hash index.
     let data = DataBlock::encode_into_vec(&entries, RESTART_INTERVAL, 0.0)?;
     // The cache charges this length.
     let uncompressed_length = u32::try_from(data.len()).unwrap_or(u32::MAX);

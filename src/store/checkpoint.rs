@@ -18,7 +18,10 @@ impl Checkpoints {
         for (keyspace, seen) in trees.all().zip(&mut self.0) {
             let tree = &keyspace.tree;
             let now = (tree.get_highest_persisted_seqno(), tree.get_highest_seqno());
+            // The second number includes the memtables. It reveals entries that were both flushed and dropped since the
+            // last call, which the first never showed.
             if now.0 < seen.0 || now.1 < seen.1 {
+                // A write without effect gets a new sequence number, and the flush puts that into a table.
                 let touched = trees.touch(std::iter::once(keyspace));
                 if let Err(reason) = touched.and_then(|()| trees.start_flush(keyspace)) {
                     tracing::debug!(%reason, "postponed a checkpoint");

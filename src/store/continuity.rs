@@ -68,7 +68,8 @@ struct Tail {
     written: SmallSet<u64>,
 }
 
-/// Examines `journals`, oldest first, against the tables of the keyspaces `ids`. Changes nothing.
+/// Examines `journals`, oldest first, against the tables of the keyspaces `ids`. Changes nothing. The outer error means
+/// that the check could not be made, and the inner one that it has proved a loss.
 pub(super) fn check(
     journals: &[Journal],
     tables: &Tables,
@@ -87,7 +88,8 @@ pub(super) fn check(
     };
     // The apparent gap may only lie after left-over journals. Try again without the oldest ones.
     for at in 1..journals.len() {
-        // A journal of another history can have a lower number and newer commits.
+        // A journal of another history can have a lower number and newer commits. The tables lack those, so it is not
+        // left over, and every further attempt would skip it too.
         if engine.read(&journals[at - 1..at])?.scan.last_commit > Some(commit) {
             break;
         }
@@ -158,7 +160,8 @@ impl Engine<'_> {
         for (id, flushed) in self.noted_ids().into_iter().zip(note.keyspaces) {
             let Some((id, flushed)) = id.zip(flushed) else { continue };
             let is_current = self.has_version(id, flushed.version_needed(oldest_journal));
-            // An older list does no harm while the journals have everything that it lacks.
+            // An older list does no harm while the journals have everything that it lacks. That holds if no journal was
+            // ever deleted, as they are numbered from zero, or if the tables reach the first batch of these journals.
             if oldest_journal > 0 && !is_current && !self.reaches(id, tail)? {
                 return Ok(Some(self.gap(id, "lacks writes that precede the journals")));
             }
@@ -204,16 +207,19 @@ impl Engine<'_> {
                 return Ok(false);
             }
         }
+        // The metadata has no note. Its proof is that the journals' first commit follows its own without a gap.
         match tail.scan.first_commit {
             Some(first) => Ok(first.point.number.0 <= self.commit.0 + 1),
             None => self.reaches(self.id(Space::Meta), tail),
         }
     }
 
+    /// Whether a keyspace's sequence numbers prove that its tables have every write before the first batch of `tail`.
     fn reaches(&self, id: u64, tail: &Tail) -> Result<bool, TableError> {
         tail.scan.start.map_or(Ok(false), |start| self.tables.reach(id, start.sequence))
     }
 
+    /// Whether a keyspace's table list has this version or a later one.
     fn has_version(&self, id: u64, version: u64) -> bool {
         manifest::version(&self.tables.directory(id)).is_some_and(|it| it >= version)
     }

@@ -67,7 +67,8 @@ pub(super) struct Desk {
     /// The newest commit; its clock includes those of refused batches.
     last: CommitPoint,
     secret: Secret,
-    /// The newest commit that holds anything but notes.
+    /// The newest commit that holds anything but *notes*, which are metadata that nobody waits for. Peers are told this
+    /// number and store it as a note, so counting notes would keep idle nodes committing.
     last_but_notes: CommitNumber,
     /// When the oldest buffered commit since the last sync was made.
     unsynced_since: Option<Instant>,
@@ -153,6 +154,7 @@ impl Desk {
             Ok(()) => {
                 // Only a stored batch consumes a number, so commit numbers have no gaps.
                 self.last = point;
+                // Only stored values prove that there is room again. A full disk accepts the other demands too.
                 self.is_full = self.is_full && Demand::of(&self.changes) != Demand::Growth;
                 // An empty submission only measures the disk.
                 if self.members.iter().any(|member| member.source != NOTES && member.length > 0) {
@@ -212,6 +214,8 @@ impl Desk {
             bytes += weight(&submission);
             self.must_sync |= must_sync(&submission);
             let Submission { source, id, mut changes, clock } = submission;
+            // A submission's entry in the change log of the Merkle trees is its last change. The entries of the whole
+            // batch are joined, and stored after the other changes.
             let logged = changes.pop_if(|change| Concatenation::accepts(change));
             logged.iter().for_each(|change| log.add(change));
             self.members.push(Member { source, id, length: changes.len(), logged });
@@ -273,6 +277,7 @@ pub(super) fn pause_after(submissions: usize, bytes: usize, took: Duration) -> D
 fn must_sync(submission: &Submission) -> bool {
     let has = |space| submission.changes.iter().any(|change| change.space == space);
     let hints = submission.changes.iter().filter(|change| change.space == Space::Hints);
+    // Metadata that comes with records is their bookkeeping, and is as durable as they are. Notes need no sync.
     let is_node_state = submission.source != NOTES && !has(Space::Records) && has(Space::Meta);
     let is_register = |change: &Change| {
         let partition = change.key.first_chunk().map(|it| Partition(u16::from_be_bytes(*it)));

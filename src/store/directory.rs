@@ -20,6 +20,9 @@
 //!
 //! Invariants: nothing is written into a foreign directory, and only `LOCK` before the lock is held; a node ID is
 //! durable before any peer can learn it; no two openings share a generation.
+//!
+//! The *generation* counts the node's starts. The *secret* is a random salt for the checksums in the journal, so that
+//! no client's value can pass for a commit.
 
 pub(super) mod repair;
 
@@ -230,7 +233,8 @@ impl DataDirectory {
         stored_format(path).is_some_and(|format| format < format_of(FeatureLevel::OLDEST))
     }
 
-    /// Whether an engine has been open here, as far as the files other than the mark tell.
+    /// Whether an engine has been open here, as far as the files other than the mark tell. The format rises above that
+    /// of a new directory only after that.
     pub(super) fn had_engine(&self) -> bool {
         stored_format(&self.path).is_some_and(|format| format > FORMAT_VERSION)
             || Self::has_past(&self.path)
@@ -353,7 +357,8 @@ const fn format_of(level: FeatureLevel) -> u32 {
     FORMAT_VERSION + level.0 as u32 + (level.0 >= 8) as u32
 }
 
-/// Whether builds without `level` refuse the directory at `path`.
+/// Whether builds without `level` refuse the directory at `path`. It compares with the level before, so that both
+/// formats of level 8 count.
 pub(super) fn has_prepared(path: &Path, level: FeatureLevel) -> bool {
     stored_format(path).is_some_and(|format| format > format_of(FeatureLevel(level.0 - 1)))
 }

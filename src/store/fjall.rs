@@ -214,9 +214,12 @@ impl FjallStore {
     fn write(&self, changes: &[Change], durability: Durability) -> Result<(), EngineError> {
         let trees = &*self.trees;
         if durability == Durability::Buffered {
+            // From now on, the journal is synced before each memtable is sealed.
             trees.has_buffered.store(true, Ordering::Relaxed);
         }
         let (_only_commit, mut separation) = (trees.exclude_commits(), lock(&self.separation));
+        // This may create the keyspace of separated values and write a flush note. Both must be durable before the
+        // batch that stores the first such value.
         separation.prepare(trees, &self.flush_notes, changes)?;
         let mode = match durability {
             Durability::Fsync => PersistMode::SyncData,
@@ -225,7 +228,8 @@ impl FjallStore {
         let mut batch = OwnedWriteBatch::with_capacity(trees.database.clone(), changes.len())
             .durability(Some(mode));
         let keyed = last_of_each(changes);
-        // The known gaps are split before the values become visible, or a range read could jump over them.
+        // A *gap* is a range that is known to hold only delete markers, and that range reads jump over. The gaps are
+        // split at the new keys before those become visible, or a read could miss them.
         let _gap_guards = layout::SPACES.map(|space| {
             let values = keyed.iter().filter(|(_, it)| it.space == space && it.value.is_some());
             trees.gaps[index(space)].begin_write(values.map(|(key, _)| key))
@@ -244,6 +248,7 @@ impl FjallStore {
             let spaces = [Space::Records, Space::Hints].map(|space| self.keyspace(space));
             spaces.into_iter().chain(trees.values()).for_each(|it| batch.remove(it, ABSENT));
         }
+        // A test of the disk quota can briefly take all free space, so it must not overlap this write.
         let _writing = trees.disk.writing();
         batch.commit()
     }
@@ -270,6 +275,7 @@ impl FjallStore {
         self.leave_note(suspect);
     }
 
+    /// Creates an empty marker file beside the engine's directory, for the next start. It is not a flush note.
     fn leave_note(&self, path_beside: fn(&Path) -> PathBuf) {
         let engine = self.trees.disk.directory();
         let note = path_beside(engine);
@@ -316,6 +322,7 @@ impl FjallStore {
         let read = |space, entry: Guard| {
             let (key, stored) = entry.into_inner()?;
             let is_stub = |stored: &[u8]| Stub::decode(space, stored).is_some();
+            // A read returns a separated value's stub in its place only if the value is corrupt.
             if is_stub(&stored)
                 && reads::get(trees, space, &key, Reach::DISK)?.is_some_and(|it| is_stub(&it))
             {
@@ -439,6 +446,7 @@ impl Store for FjallStore {
     }
 
     fn try_get(&self, space: Space, key: &[u8]) -> Option<Result<Option<Bytes>, StoreError>> {
+        // A simulated slow disk has an empty page cache, so only the block cache can answer at once.
         let reach = self.read_delay.get().map_or(Reach::PageCache, |_| Reach::BlockCache);
         reads::try_get(&self.trees, space, key, reach).map(Ok)
     }

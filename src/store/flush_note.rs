@@ -118,7 +118,9 @@ impl FlushNotes {
         let oldest_journal = journals.first()?.id;
         let newest_journal = journals.last()?.id;
         let flushed = |at: usize| {
-            // A merge raises the version too, but flushes nothing.
+            // While the same memtable is still unflushed, the earlier note's journal stays, because it is the tighter
+            // bound. The memtable decides and not the version, because a merge raises the version too, but flushes
+            // nothing.
             let before = self.written.filter(|_| self.oldest_memtables[at] == oldest_memtables[at]);
             let since = before.and_then(|note| note.keyspaces[at]?.unflushed_in);
             let unflushed_in = since.or(is_unflushed[at].then_some(newest_journal));

@@ -177,6 +177,8 @@ impl Scan {
                     window.advance(batch.len);
                 }
                 Err(fault) => {
+                    // The engine drops the other kinds of torn tail by itself. This one is only listed here: the caller
+                    // cuts it off if the search below, and its other checks, find no loss.
                     if fault == Fault::LooksWhole {
                         self.torn_tails.push((path.clone(), cut..end));
                     }
@@ -260,7 +262,8 @@ pub fn promised_behind(
         if in_order(sequence, number(&head[5..]))
             && let Ok(Batch { point: Some(batch), .. }) = next_batch(window, secret)
         {
-            // With no intact batch before the damage, only this one's predecessor is known to be gone.
+            // With no intact batch before the damage, only this one's predecessor is known to be gone. The commit
+            // before that, two below this one, then counts as the newest that has survived.
             let newest = newest.unwrap_or(CommitNumber(batch.point.number.0.saturating_sub(2)));
             if batch.synced > newest {
                 return Some(window.offset());

@@ -73,7 +73,8 @@ pub(super) fn options(space: Space) -> KeyspaceCreateOptions {
             .index_block_partitioning_policy(PartitioningPolicy::all(true))
             .filter_block_partitioning_policy(PartitioningPolicy::new([false, true])),
         Space::Hints => options,
-        // Tombstone GC keeps an entry for each record of its recent rounds.
+        // Metadata is compressed in level 0 too. It can be large, because tombstone GC keeps an entry for each record
+        // of its recent rounds.
         Space::Meta => {
             options.data_block_compression_policy(CompressionPolicy::all(CompressionType::Lz4))
         }
@@ -100,8 +101,8 @@ pub(super) fn is_current(keyspaces: &[Keyspace; 3]) -> bool {
     pairs.all(|(keyspace, space)| entries(&keyspace.config) == entries(&options(space)))
 }
 
-/// Gives the keyspaces the current options, unless they have them or the engine is open. It would
-/// begin to compact by the old ones as soon as it opens.
+/// Gives the keyspaces the current options, unless they have them or the engine is open. Call it before opening the
+/// engine, which would at once begin to compact by the old options.
 ///
 /// The entries go into one new table, and take effect when the table list is replaced atomically.
 /// After a crash before that, the engine deletes the table.
@@ -131,6 +132,7 @@ pub(super) fn upgrade(engine: &Path) -> lsm_tree::Result<()> {
     if changed.is_empty() {
         return Ok(());
     }
+    // The new entries need a higher sequence number than those that they replace.
     next.set(tree.get_highest_seqno().map_or(0, |highest| highest + 1));
     let mut table = tree.ingestion()?;
     changed.into_iter().try_for_each(|(key, value)| table.write(key, value))?;

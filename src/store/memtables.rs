@@ -39,6 +39,8 @@ impl Memtables {
 /// instead would stall writes for as long as a compaction takes.
 pub(super) fn is_full(active: u64, all: u64, budget: u64) -> bool {
     let room = budget.saturating_sub(all.saturating_sub(active));
+    // A third of the budget leaves room for the usual three. A sixteenth keeps tables from becoming tiny, at the price
+    // of exceeding the budget.
     active >= room.clamp(budget / 16, budget / 3)
 }
 

@@ -128,6 +128,7 @@ pub fn open_or_rebuild(
         Err(OpenError::RolledBack(LostWrites { loss, .. })) => loss,
         Err(error) => return Err(error),
     };
+    // The failed attempt has dropped the directory and its lock.
     let mut directory = DataDirectory::open(path, name)?;
     let marked = match Mark::open(&directory.mark()) {
         Ok(mark) => mark.map_or_default(|mark| mark.at()),
@@ -142,7 +143,8 @@ pub fn open_or_rebuild(
         | Loss::DisorderedJournal { .. }
         | Loss::DamagedTable(_)
         | Loss::DamagedManifest { .. } => true,
-        // The first attempt stopped at the mark, so the engine has not been verified yet.
+        // The first attempt stopped at the mark, so the engine has not been verified yet. Even a damaged mark proves
+        // that the engine was once complete, so `was_open` is true.
         Loss::DamagedMark(_) => matches!(verify_engine(&directory, true)?, EngineVerdict::Lost(_)),
         Loss::Short { .. } | Loss::NoMark { .. } | Loss::NoNumber | Loss::DamagedNumber(_) => false,
     };
@@ -196,6 +198,8 @@ pub fn open_for_recovery(
     begin: Begin<'_>,
 ) -> Result<(Opened, Option<Loss>), OpenError> {
     let engine = path.join(ENGINE);
+    // This marker file says that a read has met a corrupt block. An ordinary opening would delete it and keep the
+    // engine, so it is not tried. Without the marker, only the damage matched below goes on to the repair.
     if !corrupt(&engine).exists() {
         match open_or_rebuild(path, name, options, resources, begin) {
             Err(OpenError::Directory(
@@ -210,6 +214,7 @@ pub fn open_for_recovery(
             opened => return opened,
         }
     }
+    // The generation may be unreadable. With zero, the engine gets the number after the newest quarantined one.
     let quarantine = || if engine.exists() { quarantine(path, 0).map(drop) } else { Ok(()) };
     repair_files(path, name, quarantine)?;
     open_or_rebuild(path, name, options, resources, begin)
@@ -250,6 +255,7 @@ fn open_directory(
     let _ = std::fs::remove_dir_all(recovery_directory(&engine));
     // If the block is still corrupt, a read notes that again.
     forget_corrupt_block(directory.path());
+    // If an engine was once complete here, its missing files are a loss and not an interrupted first start.
     let was_open = mark.is_some() || directory.had_engine();
     if marked > CommitNumber(0) && !engine.exists() {
         return Err(rollback(Loss::Short { recovered: CommitNumber(0), marked }));
@@ -268,6 +274,7 @@ fn open_directory(
             return Err(loss.map_or_else(|| failed(error), rollback));
         }
     };
+    // This marker file says that background work failed in the last run, perhaps at a corrupt table.
     let suspect = suspect(&engine);
     if suspect.exists() {
         // Removed first, so that a node that is killed during a long check does not repeat it at every start.
@@ -276,6 +283,7 @@ fn open_directory(
             return Err(rollback(Loss::DamagedTable(damage)));
         }
     }
+    // The files prove neither a loss nor its absence. The node keeps its ID, and anti-entropy repairs any gap.
     if is_unproven {
         delete_saved_trees(&store).map_err(failed)?;
     }

@@ -1,6 +1,12 @@
 //! Point reads and range reads of the open engine, with separated values or their outlines in place of stubs.
 //!
-//! They use a [view](super::view), and the engine itself only while that is stale.
+//! They use a [view](super::view), and the engine itself only while that is stale. A view *covers* a read if it holds
+//! every write that the read may see. `Views::covering` and `Views::covering_values` run a closure that fixes what the
+//! read sees, and then check that. They return `None` for a stale view.
+//!
+//! A stub and its value are two lookups, and a random *tag* in both shows whether they belong to the same write. A page
+//! reads both at one sequence number, because all of its entries must come from one snapshot. A point read needs no
+//! snapshot, so it takes the newest of each (`SeqNo::MAX`), and is repeated if the tags differ.
 //!
 //! A corrupt value is read as its stub. That fails a record's checksum, so the reader treats it like any other corrupt
 //! record, and knows its key. An I/O error fails the read instead: it may be temporary, and hit all replicas at once.
@@ -26,6 +32,7 @@ pub(super) struct PageRead {
     pub limits: (usize, usize),
 }
 
+/// The newest value of a key, or `None` if it has none. `reach` says whether the read may wait for the disk.
 pub(super) fn get(
     trees: &Trees,
     space: Space,
@@ -45,6 +52,9 @@ pub(super) fn get(
         let load = |values: Values<'_>| {
             or_stub(values.load(key, stub, reach, Keep::All), &stored).map(Some)
         };
+        // The outer option is `None` if the view of the values is stale, and the inner one if they have no keyspace.
+        // The closure is empty, because a point read fixes no sequence number. Without a keyspace, the load fails as
+        // unmatched.
         match (trees.views.covering_values(|| ()), trees.values()) {
             (Some((Some(view), ())), _) => load(Values::View(&view, SeqNo::MAX)),
             (_, Some(values)) => load(Values::Engine(values, &trees.database.snapshot())),
@@ -53,7 +63,8 @@ pub(super) fn get(
     })
 }
 
-/// `None` if the read would have to wait, or has failed. If it is a real error, [`get`] reports it.
+/// Like `get`, but `None` if the read would have to wait, or has failed. If it is a real error, [`get`] reports it.
+/// `Some(None)` means that the key has no value.
 #[expect(clippy::option_option, reason = "the inner one is the result of a read")]
 pub(super) fn try_get(
     trees: &Trees,
@@ -66,6 +77,7 @@ pub(super) fn try_get(
     if let Some(outline) = Stub::outline(space, key, &stored) {
         return Some(Some(outline));
     }
+    // A stale view, a missing keyspace and a tag that does not match are all left to `get`, which may take locks.
     let view = trees.views.covering_values(|| ())?.0?;
     Values::View(&view, SeqNo::MAX).load(key, stub, reach, Keep::All).ok().map(Some)
 }
@@ -78,15 +90,21 @@ impl PageRead {
         })
     }
 
+    /// `None` if the view of the space, or that of the separated values, is stale.
     fn of_views(&self, trees: &Trees) -> Option<Result<Page, ReadFault>> {
         let (Trees { views, gaps, database, .. }, at) = (trees, index(self.space));
         let visible = || database.supervisor.snapshot_tracker.get();
+        // Beginning the read fixes its sequence number, and registers it with the known ranges of delete markers, which
+        // it may skip.
         let begin = || gaps[at].begin_read(&self.bounds, visible);
-        // Stubs and values are read at one sequence number, chosen after both views are taken, so that they match.
+        // The calls are nested so that the sequence number is chosen after both views are taken, and before either is
+        // checked. Both views then cover it. Hints and metadata have no separated values, and need no second view.
         let (view, begun) = views.covering(at, || match self.space {
             Space::Records | Space::Outlines => views.covering_values(begin),
             Space::Hints | Space::Meta => Some((None, begin())),
         })?;
+        // `begun` is `None` if the view of the values is stale, and `values` is `None` if there are no separated
+        // values.
         let (values, reading) = begun?;
         let values = values.as_deref().map_or(Values::None, |it| Values::View(it, reading.seqno()));
         let size = |entry: &RangeEntry<'_>| {
@@ -120,6 +138,8 @@ impl PageRead {
         }
     }
 
+    /// Replaces a stub with its outline if the read is of `Space::Outlines` and that is readable, or else with its
+    /// value.
     fn resolve(
         &self,
         values: Values<'_>,
@@ -148,7 +168,8 @@ fn or_stub(value: Result<Bytes, ReadFault>, stub: &[u8]) -> Result<Bytes, ReadFa
     }
 }
 
-/// A read can see the stub of one commit and the value of another. It is then repeated while no commit runs.
+/// A read can see the stub of one commit and the value of another, and then fails as `Unmatched`. It is repeated while
+/// no commit runs, so a second mismatch is real damage and is returned as an error.
 fn between_commits_if_needed<T>(
     trees: &Trees,
     read: impl Fn() -> Result<T, ReadFault>,

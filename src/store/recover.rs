@@ -49,7 +49,8 @@ pub struct Recovery<'a> {
     pub source: Option<&'a OfflineStore>,
     /// Whether every block of the source's records has been read without an error.
     pub has_intact_blocks: bool,
-    /// These take the place of the source's control entries, and are written last.
+    /// These take the place of the source's control entries, which are the metadata about the node and its cluster.
+    /// They are written last.
     pub control: Vec<Change>,
 }
 
@@ -72,7 +73,8 @@ impl Recovery<'_> {
         }
         let Opened { directory: _locked, store, .. } = opened;
         drop(store);
-        // A crash here leaves no engine, and the node waits for another recovery.
+        // A crash here leaves no engine, and the node waits for another recovery. The old engine is moved into the
+        // recovery directory, because the next start deletes whatever is left there.
         let old = new.join("replaced");
         std::fs::rename(&engine, &old)?;
         std::fs::remove_dir_all(&old)?;
@@ -92,9 +94,11 @@ impl Recovery<'_> {
         let mut point = opened.recovered;
         if let Some(source) = self.source {
             let is_intact = self.has_intact_blocks && !has_met_corruption(&source.path);
+            // The values' keyspace is created now, so that it has a directory which the shared files can replace.
             let values = source.has_separated_values().then(|| create_keyspace(store.trees()));
             let values = values.transpose().map_err(|error| StoreError::Write(error.into()))?;
             let values = values.map(|keyspace| keyspace.path().to_owned());
+            // These say what the new engine shares with the source. The engine is closed while its files are replaced.
             let (mut has_records, mut has_values) = (false, false);
             if let Some(tables) = source.intact_records().filter(|_| is_intact) {
                 drop(store);

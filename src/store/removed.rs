@@ -1,5 +1,8 @@
 //! The files that track the engine of a node ID that was removed from its cluster.
 //!
+//! That engine may hold writes that no other node has. It is quarantined as `forgotten-N`, and is *delivered* once the
+//! node has offered those writes to the cluster. An empty marker file in the engine records the state.
+//!
 //! ```text
 //!   engine/UNDELIVERED ─▶ forgotten-N/UNDELIVERED ─┬─▶ forgotten-N/DELIVERED ─▶ deleting-N ─▶ gone
 //!                                                  │        ▼

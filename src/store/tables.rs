@@ -70,6 +70,7 @@ impl Tables {
             let files = Some(self.files.clone());
             // The engine never verifies the file's checksum, and offsets only ingested sequence numbers.
             let checksum = Checksum::from_raw(0);
+            // The `false` leaves the filter unpinned: it is then loaded only if a read needs it.
             Table::recover(path.clone(), checksum, 0, keyspace, blocks, files, false, pin_index)
         };
         // Pinning verifies the index, but pinned indexes would grow with the data.
@@ -80,6 +81,7 @@ impl Tables {
     /// The IDs of records, hints and metadata. `None` if the engine does not name all three.
     pub fn keyspace_ids(&self) -> Result<Option<[u64; 3]>, TableError> {
         let mut ids = [None; 3];
+        // The engine stores each keyspace's name under `n` and its ID, so the range up to `o` has them all.
         for entry in self.versions(NAMES_ID, b"n", b"o")? {
             let at = KEYSPACES.iter().position(|name| entry.value == name.as_bytes());
             if let (Some(at), Ok(id)) = (at, entry.key.user_key[1..].try_into()) {

@@ -55,7 +55,7 @@ pub(super) struct Trees {
     values: OnceLock<Keyspace>,
     /// Held while a commit is written.
     commit: Mutex<()>,
-    /// Whether any commit was not synced.
+    /// Whether any commit since the opening was made without a sync. It is never cleared.
     pub has_buffered: AtomicBool,
     /// The known runs of delete markers in each space. Every write of a value must call `begin_write` first.
     pub gaps: [Gaps; 3],
@@ -227,6 +227,8 @@ impl Trees {
         if self.all().any(|it| it.tree.version_free_list_len() > 0) {
             // The engine has no other call that advances the watermark.
             (0..SNAPSHOTS_PER_WATERMARK).for_each(|_| drop(self.database.snapshot()));
+            // The watermark is one below the oldest snapshot. The engine keeps the last list from before this number,
+            // which that snapshot reads, and all later ones.
             let oldest_snapshot = self.watermark() + 1;
             for keyspace in self.all() {
                 let mut versions = keyspace.tree.get_version_history_lock();

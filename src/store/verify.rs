@@ -36,10 +36,12 @@ pub(super) fn verify(
         Err(error) => return damage(error).map(EngineVerdict::Lost),
     };
     let required = [NAMES_ID].into_iter().chain(named.into_iter().flatten());
+    // Before the first complete opening, a missing keyspace only means that its creation was interrupted.
     let required: Vec<u64> = required.filter(|_| was_open).collect();
     if let Some(loss) = manifest::check(engine, &required)? {
         return Ok(EngineVerdict::Lost(loss));
     }
+    // The table lists were verified first, because the remaining checks read the tables that they name.
     let findings = match examine(engine, secret, was_open) {
         Ok(Ok(findings)) => findings,
         Ok(Err(loss)) => return Ok(EngineVerdict::Lost(loss)),

@@ -35,6 +35,7 @@ use super::seek;
 /// Drops values on another thread: freeing a memtable is slow, and a table may delete its file.
 type Disposal = Sender<Box<dyn Send>>;
 
+/// The engine's tree of a keyspace, and its newest view.
 type Latest = (Tree, Mutex<Arc<View>>);
 
 /// The latest view of each keyspace.
@@ -140,7 +141,8 @@ impl Views {
         view.is_valid(tree).then_some((view, begun))
     }
 
-    /// Like [`Self::covering`], for the separated values. There is no view if they have no keyspace.
+    /// Like [`Self::covering`], for the separated values. The outer `None` means that their view is stale, and the
+    /// inner one that they have no keyspace.
     pub fn covering_values<T>(&self, begin: impl FnOnce() -> T) -> Option<(Option<Arc<View>>, T)> {
         let Some((tree, view)) = self.values.get() else { return Some((None, begin())) };
         let view = lock(view).clone();
@@ -186,6 +188,8 @@ impl Views {
         let cache = self.fitted_cache();
         for (tree, latest) in self.all() {
             let old = lock(latest).clone();
+            // A valid view is also replaced after a flush, a merge or a new block cache. It would still read correctly,
+            // but would keep the old files or the old cache alive.
             let is_current = old.is_valid(tree)
                 && old.version == tree.current_version().id()
                 && Arc::ptr_eq(&old.files.cache, &cache);
@@ -283,6 +287,7 @@ impl Drop for View {
         let contents = (std::mem::take(&mut self.memtables), std::mem::take(&mut self.runs));
         let blob_files = std::mem::take(&mut self.blob_files);
         let Files { tree, cache } = &mut self.files;
+        // This may be the last handle of a replaced block cache. The engine's cache only fills the field meanwhile.
         let cache = std::mem::replace(cache, tree.config.cache.clone());
         let _ = self.disposal.send(Box::new((contents, blob_files, cache)));
     }

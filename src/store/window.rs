@@ -39,7 +39,7 @@ impl<R: Read + Seek> JournalBuffer<R> {
         self.at += bytes;
     }
 
-    /// Moves to the next occurrence of `byte`, or to the end of the window.
+    /// Moves to the next occurrence of `byte` after the current position, or to the end of the window.
     pub(super) fn skip_to(&mut self, byte: u8) {
         let next = self.rest().iter().skip(1).position(|other| *other == byte);
         self.at = next.map_or(self.bytes.len(), |next| self.at + 1 + next);
@@ -56,6 +56,8 @@ impl<R: Read + Seek> JournalBuffer<R> {
         self.bytes.drain(..freed);
         let held = self.bytes.len();
         let left = usize::try_from(self.end - from).unwrap_or(usize::MAX);
+        // The caller parses an incomplete batch again from its start, so the window grows by at least half, which keeps
+        // the total work linear. It also refills what was just freed, which takes no new memory.
         let len = held + left.min(freed.max(held / 2).max(WINDOW_BYTES));
         for at in (held..len).step_by(READ_BYTES) {
             let mut part = vec![0; READ_BYTES.min(len - at)];

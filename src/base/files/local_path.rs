@@ -26,6 +26,8 @@ fn is_remote(component: &str) -> bool {
     let Some((before, after)) = component.split_once(':') else { return false };
     let is_digit = |c: char| c.is_ascii_digit();
     let (stem, rest) = (before.trim_end_matches(is_digit), after.trim_start_matches(is_digit));
+    // A time has exactly two digits on each side of the colon, and starts the name or follows a separator. An `@`
+    // before it suggests `user@host`.
     let is_time = before.len() - stem.len() == 2
         && after.len() - rest.len() == 2
         && (stem.is_empty() || stem.ends_with(['T', '-', '_', ' ']))

@@ -98,6 +98,7 @@ impl CommandMeters {
             && name.iter().all(|byte| byte.is_ascii_alphabetic() || b"._-| ".contains(byte));
         let name = String::from_utf8_lossy(name).to_ascii_lowercase();
         let mut counts = lock(&self.unsupported);
+        // The map always holds `OTHER` too, which does not count toward the limit.
         let has_room = counts.len() <= NAMES_MAX || counts.contains_key(&name);
         let command = if is_name { name.as_str() } else { OTHER };
         let label = if has_room { command } else { OTHER };

@@ -39,6 +39,8 @@ pub fn pace(trees: &Trees, disk: Reading, changes: &[Change]) -> Result<Pace, St
     if !disk.is_blocked {
         return Ok(backlogs.map(Backlog::pace).fold(Pace::Full, Pace::max));
     }
+    // At this count no flush starts, so the memtables can only grow. Only what a full disk always accepts, removals and
+    // metadata, is then let through.
     let is_full = backlogs.any(|backlog| backlog.count >= LEVEL_0_TABLES_MAX);
     if is_full && Demand::of(changes) != Demand::Nothing {
         Err(disk.refusal())
@@ -75,6 +77,7 @@ impl Backlog {
     /// A stop can last longer than a request may, so the delay grows gradually before it.
     pub fn pace(self) -> Pace {
         let stop = self.reserve.level_0_tables_max();
+        // The delay covers the last three eighths before the stop, and never starts before level 0 is due for a merge.
         let start = (stop * 5 / 8).max(LEVEL_0_TABLES.into());
         match self.tables() {
             tables if tables <= start => Pace::Full,

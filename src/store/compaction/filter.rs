@@ -17,7 +17,8 @@ use crate::tables::is_system_error;
 use crate::trees::Trees;
 
 thread_local! {
-    /// The filter for the merge that this thread is about to run.
+    /// The filter for the merge that this thread is about to run. The engine takes its filter factory once, when it
+    /// opens, and a merge has no argument for a filter. The factory therefore picks it up here.
     static NEXT: Cell<Option<Filter>> = const { Cell::new(None) };
 }
 
@@ -84,11 +85,13 @@ impl CompactionFilter for Installed {
         };
         trees.check_open().map_err(io::Error::other)?;
         if let Ok(at) = moved.binary_search_by(|it| it.key.cmp(item.key())) {
+            // Replacing a value with itself makes the engine write it to a new blob file.
             return write_again(&item, moved[at].len);
         }
         // Holding on to the files would keep a replaced block cache alive for the whole merge.
         let is_garbage =
             !newer.is_empty() && newest(&trees.views.files(keyspace), newer, item.key())?.is_some();
+        // `Destroy` leaves no removal behind. None is needed, because the newer entry still hides any older one.
         Ok(if is_garbage { Verdict::Destroy } else { Verdict::Keep })
     }
 }

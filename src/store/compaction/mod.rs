@@ -16,7 +16,10 @@
 //! two leaves a tree that every release can open.
 //!
 //! The *reserve* is the disk space that flushes and merges may use, and it sets the size of a table. A *turn* is the
-//! exclusive right to merge, which this thread shares with the one that reclaims garbage.
+//! exclusive right to merge, which this thread shares with the one that reclaims garbage. A *removal* is the engine's
+//! delete marker. A *run* is a sorted sequence of tables that do not overlap. Large records are *separated values* in
+//! *blob files*, and the *value index* is the keyspace of pointers to them. The *ballast* is a file that holds disk
+//! space back.
 
 mod backlog;
 mod filter;
@@ -63,6 +66,7 @@ pub(super) fn run(trees: &Arc<Trees>, woken: &Receiver<()>) {
                 }
             }
         }
+        // While a level 0 is stuck for lack of space, values are refused until its merge fits. Zero lifts that.
         trees.disk.want(wanted, trees.usage());
         let pause = if is_flushing { FLUSHING_POLL } else { IDLE_POLL };
         if !has_worked && woken.recv_timeout(pause) == Err(RecvTimeoutError::Disconnected) {
@@ -84,6 +88,8 @@ fn step(trees: &Arc<Trees>, keyspace: &Keyspace) -> Result<bool, Halt> {
     if !is_urgent && turn.run_if_it_fits(leveled)? {
         return Ok(true);
     }
+    // The ordinary choice was skipped, was nothing, or did not fit. The fallbacks consider ever fewer levels: level 0
+    // and the top one, and then level 0 alone.
     if turn.compact_near_top()? {
         return Ok(true);
     }

@@ -25,6 +25,7 @@ impl Turn<'_> {
     /// Returns the bytes that it freed.
     pub fn relocate(&self, moved: Vec<Moved>, bytes: u64) -> Result<u64, Halt> {
         // `major_compact` would do this at once, but no keyspace is flushed while it runs.
+        // The deepest level goes first, so that no level passes an older one on its way to the bottom.
         for level in (1..BOTTOM).rev() {
             if !self.levels().is_empty(level) {
                 self.run(self.pull_to_bottom(level))?;

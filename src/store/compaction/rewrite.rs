@@ -1,8 +1,8 @@
 //! Merges that only reclaiming asks for.
 //!
 //! A few removals can make any amount of data garbage, and merging them down would rewrite all of it at
-//! once. The tables that hold the garbage are therefore rewritten where they are, a few at a time,
-//! and a filter drops what a higher level has overwritten or removed.
+//! once. The tables that hold the garbage are therefore rewritten where they are, a *window* of adjacent tables at a
+//! time, and a filter drops what a higher level has overwritten or removed.
 //!
 //! The engine has no such merge. Its strategy does merge a small table with those below that contain
 //! it, so the window to rewrite gets a *marker* above it, in a level that is emptied for the purpose:
@@ -59,7 +59,10 @@ impl Turn<'_> {
         assert!(!layout::is_values(self.keyspace), "a marker must not copy a pointer to a value");
         let marker_bytes =
             self.marker(window)?.iter().map(|entry| entry.value.len() as u64).sum::<u64>();
+        // The marker is written twice: as a table of its own, and into the output of the window's merge.
         self.check_room(window.bytes - window.garbage + 2 * marker_bytes)?;
+        // Placing the marker may merge level 0. That merge deletes its input before the window's merge starts, so each
+        // must fit, but not their sum. Both are checked before any level has moved.
         self.check_room(self.levels().bytes(0))?;
         let above = window.level - 1;
         self.place_marker(window, above)?;
@@ -70,6 +73,7 @@ impl Turn<'_> {
         let mut freed = 0;
         for _ in 0..ATTEMPTS {
             let levels = self.levels();
+            // The window's merge consumes the marker, so an empty level means that the rewrite is done.
             if levels.is_empty(above) {
                 break;
             }
@@ -84,26 +88,35 @@ impl Turn<'_> {
         Ok(freed)
     }
 
+    /// Empties `level` by moving it and the sorted levels above it up by one, and puts the window's marker there.
+    ///
+    /// An error undoes nothing, because no step changes what a read returns. The next turn closes the gaps between the
+    /// levels, and `sink` merges the extra ones. The flush lock is kept in the turn, so after an error it is released
+    /// when the caller drops the turn, at the latest.
     pub(super) fn place_marker(&self, window: &TableSpan, level: u8) -> Result<(), Halt> {
         let top = self.levels().top();
         if top < TOP_LEVEL_MIN {
             return Err(Halt::NoLevel);
         }
         (top..=level).try_for_each(|at| self.move_level(at, at - 1))?;
-        // The engine moves only whole levels, so level 0 steps aside while the marker passes through it.
+        // The engine moves only whole levels, so level 0 steps aside while the marker passes through it. The former top
+        // level is now at `top - 1`, and `aside` is the empty level above that.
         let aside = top - 2;
         // Until level 0 is back, a flush could add a table that moves with the marker, below older data.
         self.no_flush.set(Some(self.keyspace.tree.get_flush_lock()));
         let runs = self.levels().runs(0).len();
+        // A sorted level holds one run, so several runs must be merged on the way.
         match runs {
             0 => {}
             1 => self.move_level(0, aside)?,
             _ => _ = self.run(self.plan(Arc::new(PullDown(0, aside))).ok_or(Halt::Behind)?)?,
         }
+        // Any table that is still here would move down with the marker.
         if !self.levels().is_empty(0) {
             return Err(Halt::Behind);
         }
-        // After a failure, the levels stay as they are until reclaiming sinks them.
+        // The marker may pass the levels in between: if one of them has its keys, the newest entry is still found
+        // first.
         self.add_to_level_0(self.marker(window)?)?;
         self.move_level(0, level)?;
         if runs > 0 {
@@ -113,6 +126,7 @@ impl Turn<'_> {
         Ok(())
     }
 
+    /// The newest entries of the window's first and last key, in any level.
     fn marker(&self, window: &TableSpan) -> Result<Vec<InternalValue>, Halt> {
         let runs = self.levels().runs_above(BOTTOM + 1);
         let files = self.trees.views.files(self.keyspace);
@@ -128,7 +142,9 @@ impl Turn<'_> {
         let (levels, limit) = (self.levels(), 2 * self.step_bytes());
         let with_next = |level| levels.bytes(level) + levels.bytes(level + 1);
         let top = levels.top();
-        // An older release, or a crash while a marker was placed, can leave too many levels.
+        // An older release, or a crash while a marker was placed, can leave too many levels. The top one is then merged
+        // whole whenever the disk has room, even beyond the step's limit, because no rewrite works until it is gone.
+        // Otherwise the level above the bottom is merged whole if that is within the limit.
         let whole_level = match top {
             ..TOP_LEVEL_MIN if with_next(top) <= self.room() => Some(top),
             ..BOTTOM if with_next(BOTTOM - 1) <= limit => Some(BOTTOM - 1),

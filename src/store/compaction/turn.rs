@@ -53,11 +53,13 @@ impl Plan {
 }
 
 impl<'a> Turn<'a> {
+    /// Waits for the turn, and closes the gaps that an earlier merge or rewrite has left between the levels.
     pub fn take(trees: &'a Arc<Trees>, keyspace: &'a Keyspace) -> Result<Self, Halt> {
         let exclusive = trees.take_turn();
         trees.check_open()?;
         let disk = trees.disk.read(trees.usage());
         let turn = Self { trees, keyspace, disk, no_flush: Cell::new(None), _exclusive: exclusive };
+        // A gap changes no read, so a lack of space to close it must not prevent the merges that could make room.
         match turn.close_gaps() {
             Ok(()) | Err(Halt::NoRoom(_)) => Ok(turn),
             Err(halt) => Err(halt),
@@ -76,7 +78,8 @@ impl<'a> Turn<'a> {
         self.reserve().table_bytes().min(layout::table_bytes_max(self.keyspace))
     }
 
-    /// Whether the top level is far larger than ordinary compaction leaves it.
+    /// Whether the top level is far larger than ordinary compaction leaves it. It is false once no level may be added
+    /// above the top one, because adding one is the remedy.
     pub(super) fn is_top_oversized(&self) -> bool {
         let levels = self.levels();
         levels.top() > TOP_LEVEL_MIN && levels.bytes(levels.top()) > self.reserve().bytes() * 2
@@ -120,6 +123,8 @@ impl<'a> Turn<'a> {
             return Ok(0);
         }
         let is_too_large = bytes > self.reserve().merge_bytes().min(self.room());
+        // A new level spares rewriting the top one. That helps only if the top one has data, and is allowed only while
+        // the empty levels that a rewrite needs remain above it.
         let strategy: Strategy = if is_too_large && top_bytes > 0 && top > TOP_LEVEL_MIN {
             Arc::new(PullDown(0, top - 1))
         } else {
@@ -130,8 +135,10 @@ impl<'a> Turn<'a> {
         self.run(Plan { garbage, ..self.plan(strategy).ok_or(Halt::Behind)? })
     }
 
-    /// Adds tables without effect until merging level 0 yields tables of the usual size. Returns how
-    /// many it has.
+    /// Adds tables without effect until merging level 0 yields tables of the usual size. Returns how many it has.
+    ///
+    /// `strategies::level_0` writes tables of at least `top_bytes / count`, so a small count would make them too large.
+    /// Each added table only removes a key that never exists.
     fn pad_level_0(&self, count: usize, top_bytes: u64) -> Result<u8, Halt> {
         let count = u8::try_from(count).unwrap_or(u8::MAX);
         let wanted = u8::try_from(top_bytes / self.table_bytes()).unwrap_or(u8::MAX);
@@ -174,6 +181,7 @@ impl<'a> Turn<'a> {
         let levels = self.levels();
         let listed: BTreeSet<u64> =
             (0..=BOTTOM).flat_map(|at| levels.tables(at)).map(Table::id).insert_all();
+        // New tables in level 0 come from concurrent flushes, not from this merge.
         let output =
             (1..=BOTTOM).flat_map(|at| levels.tables(at)).filter(|it| it.id() >= first_output);
         let replaced: Vec<Table> =
@@ -217,12 +225,14 @@ impl<'a> Turn<'a> {
         })
     }
 
-    /// Moves a sorted run to an empty level. Every level between the two must be empty.
+    /// Moves a sorted run to an empty level. Reads search the levels from the top. If the run passes other levels, the
+    /// caller must therefore make sure that no older entry ends up above a newer one of its key.
     pub(super) fn move_level(&self, from: u8, to: u8) -> Result<(), Halt> {
         let levels = self.levels();
         if levels.runs(from).len() > 1 || !levels.is_empty(to) {
             return Err(Halt::Behind);
         }
+        // A move writes only a table list. The empty claim releases ballast for that if the disk is full.
         let _claim = self.trees.disk.claim(0..=0, self.trees.usage());
         self.write(0, || self.keyspace.tree.compact(Arc::new(MoveDown(from, to)), 0))
     }
@@ -260,6 +270,7 @@ impl<'a> Turn<'a> {
             self.trees.failure.get_or_init(|| error.to_string());
             return Err(error.into());
         }
+        // At least one byte is reported, because `Disk::want` takes zero to mean that compaction is not blocked.
         Err(if has_no_room { Halt::NoRoom(bytes.max(1)) } else { error.into() })
     }
 
@@ -267,6 +278,7 @@ impl<'a> Turn<'a> {
     /// come from flushes, which hold the flush lock from before they take an ID until their files are listed.
     fn delete_output(&self, first_output: u64, last_blob_file: Option<u64>) -> io::Result<()> {
         let (tree, directory) = (&self.keyspace.tree, self.keyspace.path());
+        // This turn may already hold the flush lock, which is not reentrant.
         self.no_flush.set(None);
         let _no_flush = tree.get_flush_lock();
         let listed: BTreeSet<u64> =

@@ -14,7 +14,10 @@ use super::{
 use crate::point::Secret;
 
 /// Locks a directory that was refused as damaged, and calls `prepare`. Then it writes new files in
-/// place of the unusable ones. The node must not keep its ID afterwards.
+/// place of the unusable ones.
+///
+/// The node must not keep its ID afterwards, because the generation may start again from zero. The caller ensures that
+/// by quarantining the engine in `prepare`: the next opening then finds lost writes, and takes a new ID.
 pub(crate) fn repair_files(
     path: &Path,
     name: &NodeName,

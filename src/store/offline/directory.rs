@@ -127,6 +127,7 @@ impl OfflineStore {
         let secret =
             directory::stored_identity(engine).or_else(beside).map(|(_, _, secret)| secret);
         let tables = Tables::new(engine);
+        // This reader makes no check for lost writes and reports no damage, so `has_gap` and `is_damaged` are false.
         let mut meta = Keyspace::open(&tables, keyspace_ids(&tables)[index(Space::Meta)], false);
         let journals = journal::journals(engine).unwrap_or_default();
         Replay::run(&journals, secret.unwrap_or_default(), CommitNumber(0), |sequence, item| {
@@ -159,6 +160,7 @@ impl OfflineStore {
     }
 
     pub(crate) fn has_separated_values(&self) -> bool {
+        // The flag `is_damaged` only feeds a scan's report of damage. Scans that ignore the report pass false.
         let mut stored = self.keyspaces[index(Space::Records)].scan(b"", false);
         stored.any(|(_, stored)| Stub::decode(Space::Records, &stored).is_some())
     }
@@ -233,6 +235,7 @@ impl OfflineStore {
         let mut problems = replay.problems;
         // The replay describes a damaged journal more exactly.
         problems.extend(gap.filter(|_| problems.is_empty()));
+        // Only the problems so far concern the whole engine. Each keyspace reports its own to the scans that read it.
         let has_lost_writes = !problems.is_empty();
         problems.extend(keyspaces.iter().flat_map(|keyspace| keyspace.problems.clone()));
         let is_new = |problem: &&String| !problems.contains(problem);
@@ -254,6 +257,7 @@ impl OfflineStore {
         }
     }
 
+    /// Notes a loss if the engine ends before the commit that the mark records, or if the mark cannot tell.
     fn check_mark(&mut self, path: &Path) {
         match mark::read(path).map(|point| point.number) {
             Some(marked) if marked > self.last_commit => self.note_loss(format!(

@@ -66,7 +66,8 @@ impl Keyspace {
                     .push(format!("the table keyspaces/{id}/tables/{table} is missing or corrupt")),
             }
         }
-        // The journals may still hold what a lost table had.
+        // The journals may still hold what a lost table had, so after any problem none of their writes counts as
+        // flushed.
         let flushed = tables.iter().map(Table::get_highest_seqno).max();
         let flushed = flushed.filter(|_| problems.is_empty());
         if has_gap || !problems.is_empty() {
@@ -111,6 +112,7 @@ impl Keyspace {
     pub(super) fn versions_of(&self, key: &[u8]) -> Vec<InternalValue> {
         let tables = self.tables.iter().filter(|it| it.metadata.key_range.contains_key(key));
         let only = Slice::new(key)..=Slice::new(key);
+        // Unreadable blocks appear as errors and are skipped. The limit bounds the time that a failing disk can take.
         let flushed = tables.flat_map(|it| it.range(only.clone()).take(FAILURES_MAX as usize));
         let unflushed = self.unflushed.get_key_value(key).map(version);
         let mut versions: Vec<_> = flushed.flatten().chain(unflushed).collect();
@@ -120,6 +122,7 @@ impl Keyspace {
 
     /// The keys that the tables have a value for, whatever the journals say.
     pub(super) fn flushed_keys(&self) -> impl Iterator<Item = Bytes> {
+        // The flags leave out the report of damage, which is not needed, and the unflushed writes.
         self.entries(b"", false, false).map(|(key, _)| key)
     }
 

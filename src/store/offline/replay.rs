@@ -100,7 +100,9 @@ impl Replay {
         }
     }
 
-    /// Whether a batch that was found by searching is one of this journal's, and not part of a value.
+    /// Whether a batch that was found by searching is one of this journal's, and not part of a value. A client cannot
+    /// forge a commit point, whose checksum includes the directory's secret. Until the secret has verified a batch, it
+    /// may be the wrong one, and only the sequence number can decide.
     fn is_genuine(&self, batch: &Batch) -> bool {
         (batch.point.is_some() || !self.knows_secret)
             && journal::in_order(self.sequence, batch.sequence)

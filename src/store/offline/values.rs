@@ -35,9 +35,11 @@ pub(super) enum Found {
 impl Values {
     /// An engine without separated values gets an empty keyspace.
     pub(super) fn open(tables: &Tables, has_gap: bool) -> Self {
+        // The blob files identify the keyspace even if the entry with its name is lost, so they come first.
         let with_files = tables.with_blob_files().unwrap_or_default().into_iter().max();
         let id = with_files.or(tables.values_id().ok().flatten()).unwrap_or(USUAL_VALUES_ID);
         let mut index = Keyspace::open(tables, id, has_gap);
+        // No flush note is consulted here (`false`), so only the files can prove that the keyspace was in use.
         let problem = match find_loss(tables, false) {
             Ok(None) => find_damaged_blob_file(tables, id).err().map(|it| it.to_string()),
             Ok(Some(loss)) => Some(loss.to_string()),

@@ -46,6 +46,7 @@ fn entries_within<'a>(
     block: &Listed,
     bounds: &Bounds,
 ) -> Result<Vec<RangeEntry<'a>>> {
+    // The engine stores the sequence numbers of an ingested table relative to this offset.
     let (handle, added_seqno) = (block.handle, blocks.table.global_seqno());
     // The index has the key and the sequence number of each block's last entry, which here is its only one. The index
     // does not say whether that is a delete marker, but a marker has no value, so its block cannot be this large.

@@ -61,6 +61,8 @@ impl<'a> Newest<'a> {
             };
             newest = std::cmp::max_by_key(newest, version?, visible_seqno);
         }
+        // The key has many versions, so the iterator seeks past them. A backward read meets the oldest first, and may
+        // not have seen the newest yet. That one is therefore looked up separately, forward.
         let key = newest.key;
         self.bounds.skip_through(key.clone(), self.direction);
         self.entries = self.source.entries(&self.bounds, self.direction).peekable();

@@ -25,6 +25,9 @@ pub fn seal_if_it_pays(trees: &Trees, disk: Reading) -> Result<(), Halt> {
     // The file is sparse, so its length says nothing.
     let bytes = journal.path.metadata()?.blocks() * 512;
     let missing = SEALED_AT.saturating_sub(bytes);
+    // Three conditions must hold. The filler, which can overshoot by two steps, fits beside the flushes with a step to
+    // spare. It is no larger than what the journal holds now. Deleting the journal lifts the free space at least a step
+    // above the minimum, so that values are accepted again.
     let fits = disk.free >= missing + 3 * STEP_BYTES + trees.usage().unflushed;
     if !fits || missing > bytes || disk.free + bytes < disk.min_free + STEP_BYTES {
         return Ok(());

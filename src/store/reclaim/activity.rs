@@ -33,6 +33,7 @@ impl Activity {
     pub fn load(&mut self, trees: &Trees) -> Load {
         let elapsed = self.seen.elapsed();
         let allowed = QUIET_RATE * elapsed.as_millis() / 1_000;
+        // A new memtable counts as busy, because the growth of the one that it replaced is unknown.
         let is_busy = memtables(trees).into_iter().zip(&self.memtables).any(|(now, before)| {
             now.0 != before.0 || u128::from(now.1.saturating_sub(before.1)) > allowed
         });

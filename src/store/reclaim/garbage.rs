@@ -64,6 +64,7 @@ pub fn estimate(
     let runs = levels.runs_above(BOTTOM + 1);
     let files = trees.views.files(keyspace);
     let sampler = Sampler { files, memtable: memtable.as_deref(), runs: &runs, tables };
+    // A small sample settles the common case of no garbage. Even a coarse comparison samples as for one byte in eight.
     let first = sampler.sample(FIRST_SAMPLES * one_in.max(8))?;
     if first.total() == 0 { Ok(first) } else { sampler.sample(SAMPLES * one_in.max(8)) }
 }
@@ -93,6 +94,8 @@ impl Sampler<'_> {
                     let hits = samples_before(from + u64::from(block.size)) - samples_before(from);
                     // Keys in an index share no prefix.
                     let key = &index.as_slice()[block.end_key.0..block.end_key.1];
+                    // Versions are sorted newest first, so a block that ends with the same key as the one before ends
+                    // with an older version.
                     let is_older_version = key_before.replace(key) == Some(key);
                     if hits == 0 {
                         continue;

@@ -11,7 +11,9 @@
 //! Each step of a pass is a compaction whose result is kept, and ordinary compaction runs between steps.
 //!
 //! A *removal* is the engine's delete marker. A *turn* is the exclusive right to merge. The *ballast* is a file that
-//! holds disk space back. *Blob files* hold the large records, and the *value index* points into them.
+//! holds disk space back. *Blob files* hold the large records, and the *value index* points into them. A *window* is
+//! the adjacent tables that one step rewrites. The *top* level is the first one below level 0 that has tables. The
+//! *headroom* is the free space above the minimum at which values are refused.
 
 mod active_journal;
 mod activity;

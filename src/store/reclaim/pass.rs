@@ -36,7 +36,7 @@ impl<'a> Pass<'a> {
         turn.check_room(turn.levels().bytes(0).saturating_sub(garbage))?;
         drop(turn);
         self.trees.flush(self.keyspace)?;
-        // This also cleans the top level.
+        // A limit of zero merges all of level 0. That also cleans the top level, which it is merged into.
         self.turn_with_small_level_0(|_| 0)?;
         (1..=BOTTOM).rev().try_for_each(|level| self.rewrite_level(level))
     }
@@ -57,6 +57,8 @@ impl<'a> Pass<'a> {
     fn rewrite_level(&mut self, level: u8) -> Result<(), Halt> {
         let (mut after, mut result) = (None, Ok(()));
         loop {
+            // A rewrite holds flushes back while it merges level 0, so that is first cut down to half a step. Each
+            // window gets a new turn, so that ordinary compaction can run in between.
             let turn = self.turn_with_small_level_0(|turn| turn.step_bytes() / 2)?;
             let Some(window) = self.next_window(&turn, level, after.as_ref())? else {
                 return result;

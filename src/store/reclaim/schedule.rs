@@ -116,6 +116,7 @@ impl Policy {
     /// The less `headroom` is left above the minimum of free space, the less garbage is tolerated.
     fn threshold(self, total: u64, in_transit: u64, headroom: u64) -> u64 {
         let of = |policy: Self| policy.bytes_min.max(total / policy.one_in);
+        // The full disk's threshold is the floor, because a headroom of zero would otherwise start a pass for nothing.
         (of(self) + in_transit).min(headroom).max(of(FULL).min(FULL_BYTES_MAX))
     }
 }
@@ -131,6 +132,7 @@ impl ReclaimProgress {
         let (tree, total) = (&keyspace.tree, keyspace.disk_space());
         let in_transit = if policy == BUSY { in_transit(trees, keyspace) } else { 0 };
         let threshold = policy.threshold(total, in_transit, headroom);
+        // The threshold as a share of the keyspace: one byte in this many. It sets the precision of the estimate.
         let one_in = total / threshold;
         let (version, newest_write) = (|| tree.current_version().id(), tree.get_highest_seqno());
         let before = Some((version(), newest_write, one_in));
@@ -145,6 +147,8 @@ impl ReclaimProgress {
             _ if is_values => values::garbage(trees, keyspace)?,
             _ => estimate(Scope::TablesAndMemtable)?.total(),
         };
+        // With less headroom than the keyspace's size, garbage could soon fill the disk, so estimates are as frequent
+        // as on a full one.
         let rest_factor = if headroom < total { FULL.rest_factor } else { policy.rest_factor };
         self.rest_until = Some(Instant::now() + REST_MIN + start.elapsed() * rest_factor);
         if garbage < threshold {
@@ -154,7 +158,8 @@ impl ReclaimProgress {
         // A lower bar for single steps keeps the remainder well below the threshold.
         let step_one_in = 2 * one_in.max(QUIET.one_in / 2);
         let (result, freed) = if is_values {
-            // Under load, the other files gain more garbage by waiting.
+            // Under load, the pass stops when two thirds of the threshold are left. The other files gain more garbage
+            // by waiting, which makes them cheaper to rewrite.
             let goal = if policy == BUSY { garbage - threshold / 3 * 2 } else { u64::MAX };
             let mut pass = ValuesPass { trees, keyspace, one_in: step_one_in, goal, freed: 0 };
             (pass.run(), pass.freed)
@@ -163,6 +168,8 @@ impl ReclaimProgress {
             let result = match pass.drop_overwritten() {
                 // A rewrite needs empty levels, and merging tables downward is what frees them.
                 Err(Halt::NoLevel) => pass.drop_removals(),
+                // Removals take further merges, so they get a pass only without load, and if they alone reach the
+                // threshold.
                 Ok(()) if policy != BUSY => {
                     let pays = estimate(Scope::Tables)?.removals
                         >= policy.threshold(keyspace.disk_space(), 0, headroom);
@@ -172,13 +179,15 @@ impl ReclaimProgress {
             };
             (result, pass.freed)
         };
+        // A pass that has freed a quarter of the estimate is making progress, and the next one may follow at once.
         let has_paid = freed >= garbage / 4;
         self.unreclaimable =
             if result.is_ok() && has_paid { 0 } else { garbage.saturating_sub(freed) };
         if has_paid {
             (self.rest_until, self.backoff) = (None, Duration::ZERO);
         } else if result.is_ok() {
-            // Only writes can change that, including those that came during the pass.
+            // Another pass would free as little until something is written. The newest write is the one from before the
+            // pass, so that writes during the pass count too.
             self.settled = Some((version(), newest_write, one_in));
             self.back_off(policy);
         }

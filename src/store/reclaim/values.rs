@@ -62,6 +62,7 @@ impl ValuesPass<'_> {
             if files.is_empty() {
                 break;
             }
+            // The key is the live share of the file in 1,024ths, so the files that are cheapest to empty come first.
             files.cold_sort_by_key(|it| (it.live << 10) / it.total);
             let chosen = self.choose(&turn, &files)?;
             let ids: BTreeSet<u64> = chosen.iter().map(|it| it.id).insert_all();
@@ -85,7 +86,7 @@ impl ValuesPass<'_> {
         let least = files.iter().map(|it| it.live).min().unwrap_or(0);
         turn.check_room(index + least)?;
         let room = turn.room() - index;
-        // Other compactions wait for the step.
+        // Other compactions wait for the step, so it writes at most half of the space that is reserved for them.
         let longest = turn.reserve().bytes().min(room) / 2;
         let step = turn.step_bytes().max(STEP_INDEXES * index).min(longest);
         let (mut chosen, mut live, mut garbage) = (Vec::new(), 0, 0);

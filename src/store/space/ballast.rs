@@ -54,6 +54,7 @@ impl Ballast {
                 tracing::warn!(%error, "this file system does not support the ballast file");
                 self.file = None;
             }
+            // A used-up btrfs quota refuses truncation, but allows deletion. The ballast starts again empty.
             Err(error) if bytes < self.bytes && quota::is_full(&error) => {
                 self.file = None;
                 remove_ballast(&self.engine);
@@ -77,6 +78,8 @@ pub fn release_for_startup(engine: &Path) {
     let is_short = free_bytes(engine).is_some_and(|free| free < bytes);
     let is_limited =
         !is_short && quota::allocate(engine, bytes).is_err_and(|error| quota::is_full(&error));
+    // The engine's present size counts as the quota, so it is measured while the ballast is still part of it. The quota
+    // is recorded afterwards, when there is room for that file.
     let quota = is_limited.then(|| Quota::discover(engine)).flatten();
     if is_short || is_limited {
         remove_ballast(engine);

@@ -6,6 +6,9 @@
 //!
 //! The *ballast* is a file that holds space back. It counts as available to everything but values. It is released a
 //! piece at a time, right before the write that needs it, because whatever filled the disk may still be writing.
+//!
+//! A *delete* stores a tombstone, which is a record and takes space. A *removal* drops a key from the engine. A *quota*
+//! is a limit that the file system does not report as free space, and that shows only when a write fails.
 
 mod ballast;
 mod free;
@@ -129,6 +132,7 @@ impl Disk {
     pub fn on_write_refused(&self) {
         if let Some(quota) = Quota::discover(&self.directory) {
             let mut state = lock(&self.state);
+            // The quota is used up, so some ballast is released to make room for the file that records it.
             state.make_room(0, quota::STEP);
             quota.remember(&self.directory);
             state.quota = Some(quota);
@@ -149,8 +153,10 @@ impl Disk {
         let mut state = lock(&self.state);
         if state.merge.is_none() && !is_flushing() {
             let Reading { free, min_free, .. } = self.reading(&mut state, usage);
+            // The quota is forgotten once this much more can be allocated, which is well clear of refusing values.
             let plenty = 4 * min_free.max(quota::STEP);
             state.quota.take_if(|quota| !quota.retest(&self.directory, free, plenty));
+            // This publishes the new limit to the readers that do not take the lock.
             self.reading(&mut state, usage);
         }
     }
@@ -193,6 +199,8 @@ impl Disk {
                 Demand::Reserve | Demand::Growth => return Err(disk.refusal()),
             }
         }
+        // The commit waits if it, the memtables and the running merge's whole claim do not fit together. The merge
+        // frees its input when it ends, so waiting helps.
         let must_wait =
             state.merge.is_some_and(|it| disk.available < it.bytes + usage.unflushed + 2 * bytes);
         Ok(Admitted { disk, bytes, must_wait })
@@ -253,11 +261,13 @@ impl Disk {
         state.grow_ballast(disk, usage);
     }
 
+    /// Measures the disk, and updates the atomics for the readers that must not wait.
     fn reading(&self, state: &mut SpaceState, usage: Usage) -> Reading {
         let (directory, ballast) = (&self.directory, state.ballast.bytes());
         let room = state.quota.as_mut().map(|it| it.room(directory, usage.tables, ballast));
         self.quota_room.store(room.unwrap_or(u64::MAX), Ordering::Relaxed);
-        // If the file system does not answer, the write itself will report a full disk.
+        // If the file system does not answer, the write itself will report a full disk. The cap keeps the sums below
+        // from overflowing.
         let free_now = self.free_bytes().unwrap_or(u64::MAX).min(u64::MAX / 2);
         // A merge frees its input when it ends, so what it has written so far, up to its claim, still counts as free.
         let free = state.merge.map_or(free_now, |it| it.free.clamp(free_now, free_now + it.bytes));

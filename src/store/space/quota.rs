@@ -86,7 +86,8 @@ impl Quota {
     /// `plenty` more fits, or the file system cannot allocate in advance, so that nothing would ever end it.
     pub fn retest(&mut self, engine: &Path, room: u64, plenty: u64) -> bool {
         (self.tested, self.pause) = (Instant::now(), RETEST_MAX.min(2 * self.pause));
-        // A large allocation must leave the file system to others.
+        // A test allocates all of `room` and more. It is skipped if that is a large amount and over half of the file
+        // system's free space, which other programs may need.
         if room > plenty && free_bytes(engine).is_none_or(|free| free / 2 < room) {
             return true;
         }

@@ -32,6 +32,9 @@ impl Usage {
     /// does not end up with thousands of small tables.
     pub fn min_free(self, configured: u64) -> u64 {
         let data = self.tables + self.unflushed;
+        // Compaction needs 32 of the smallest tables, or twice the data if that is less. A larger store needs a
+        // sixteenth of its data, up to 32 of the largest tables. Reclaiming separated values also rewrites their index
+        // twice.
         let smallest_tables = (2 * data).min(TABLES * TABLE_BYTES_MIN);
         let needed = smallest_tables.max((data / 16).min(TABLES * TABLE_BYTES_MAX));
         configured.max(needed + 2 * self.value_index)

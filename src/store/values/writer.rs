@@ -51,6 +51,8 @@ impl Separation {
         if self.is_on || !changes.iter().any(|change| self.is_large(change)) {
             return Ok(());
         }
+        // Either an existing keyspace or the directory's format proves that no release without separated values can
+        // open the directory any more.
         if trees.values().is_some() || has_prepared(parent(trees.disk.directory()), LEVEL) {
             create_keyspace(trees)?;
             // Without the note, these records stay inline, and the next large one asks again.
@@ -94,6 +96,7 @@ impl Separation {
 /// Raises the format of the data directory, and then creates the keyspace unless it exists. Both are durable.
 pub fn create_keyspace(trees: &Trees) -> fjall::Result<&Keyspace> {
     let engine = trees.disk.directory();
+    // An engine outside a data directory, as in tests, has no format to raise.
     if parent(engine).join(FORMAT).try_exists()? {
         raise_format(parent(engine), LEVEL).map_err(io::Error::other)?;
     }
