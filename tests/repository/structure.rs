@@ -123,6 +123,17 @@ fn a_module_of_the_node_imports_only_those_below_it() {
 }
 
 #[test]
+fn the_chaos_harness_and_the_simulator_depend_on_no_driver() {
+    for (tool, allowed) in [("chaos", "base client proto"), ("sim", "base health proto protocol")] {
+        let manifest = fs::read_to_string(root().join(tool).join("Cargo.toml")).unwrap();
+        let crates = manifest.lines().filter_map(|line| line.strip_prefix("coterie"));
+        let names: Vec<_> = crates.filter_map(|rest| rest.split(['.', ' ']).next()).collect();
+        let names: Vec<_> = names.iter().map(|name| name.trim_prefix("-")).collect();
+        assert_eq!(names.join(" "), allowed, "the dependencies of {tool}");
+    }
+}
+
+#[test]
 fn the_chaos_harness_knows_only_what_clients_know() {
     let mut wrong = vec![];
     for (path, text) in sources("chaos/src") {
